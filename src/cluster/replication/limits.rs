@@ -4,7 +4,7 @@
 //!
 //! All links share one budget, which holds the full dirty sets for one absent peer even if all keys have the maximum
 //! size. That is one set for a pair. With `--copies`, it is one for each rule as the replica node, and one as the
-//! primary. Keys of 40 bytes need 60% of that. The histories of delivered deletions use what the dirty sets leave.
+//! primary. Keys of 40 bytes need two thirds of that. The histories of delivered deletions use what the dirty sets leave.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub fn memory_bound(memory_limit: usize, rule_count: usize) -> usize {
 }
 
 /// The most memory that a dirty set of this capacity takes. An entry with the longest key counts 306 bytes and takes
-/// 261. The rest is for garbage and partly used pages.
+/// 265. The rest is for garbage and partly used pages.
 const fn packed_size(capacity: usize) -> usize {
     capacity / 32 * 29
 }

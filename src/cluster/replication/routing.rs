@@ -71,7 +71,8 @@ impl Rules {
 
     /// The index of the rule that covers a key.
     pub(super) fn of(&self, key: &[u8]) -> Option<usize> {
-        let covers = |prefix: &Vec<u8>| key.starts_with(prefix);
+        // A pair's prefix is empty. glibc's `memcmp` for AVX-512 takes over 100 ns with its dangling pointer.
+        let covers = |prefix: &Vec<u8>| prefix.is_empty() || key.starts_with(prefix);
         self.prefixes
             .iter()
             .position(covers)

@@ -1,7 +1,6 @@
 //! The dirty keys in a saved state, which is written and read as a stream so that they are never in memory twice.
 
 use std::fmt;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use larder_base::limits::KEY_SIZE_MAX;
@@ -52,7 +51,7 @@ impl SavedKeys {
             }
             Self::Loaded(parts) => {
                 for part in parts {
-                    for (key, [change]) in part.iter_from(Bound::Unbounded) {
+                    for (key, [change]) in part.iter() {
                         visit(key, Change::unpack(change));
                     }
                 }
@@ -150,7 +149,10 @@ mod tests {
         let list: Vec<_> = (0..2000).map(entry).collect();
         let bytes = postcard::to_allocvec(&list).unwrap();
         let keys: SavedKeys = read(&mut bytes.iter().copied()).unwrap();
-        assert_eq!(postcard::to_allocvec(&keys).unwrap(), bytes);
+        let mut written: Vec<(Vec<u8>, Change)> =
+            postcard::from_bytes(&postcard::to_allocvec(&keys).unwrap()).unwrap();
+        written.sort_by(|one, other| one.0.cmp(&other.0));
+        assert_eq!(written, list);
         assert!(read::<SavedKeys>(&mut bytes.into_iter().take(1000)).is_none());
     }
 }

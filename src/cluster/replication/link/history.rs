@@ -3,11 +3,9 @@
 //! A primary that crashes and loads an old snapshot gets deleted items back. The replica node repeats the deletions
 //! during the recovery, as far as its bounded history reaches.
 
-use std::ops::Bound;
-
 use crate::replication::dirty::ENTRY_OVERHEAD;
 use crate::replication::message::{Content, FLUSH_COUNT_MAX, Flush};
-use crate::replication::packed::PackedMap;
+use crate::replication::packed::{PackedMap, Place};
 
 #[derive(Clone, Copy, Debug)]
 struct Tombstone {
@@ -98,11 +96,11 @@ impl History {
         ))
     }
 
-    /// The deleted key that follows `key` in ascending order.
+    /// The deleted key that follows `key` in the order of their [`Place`].
     pub(super) fn key_after(&self, key: &[u8]) -> Option<&[u8]> {
         let generations = self.tombstones.iter();
-        let next = generations.filter_map(|keys| keys.iter_from(Bound::Excluded(key)).next());
-        next.map(|(key, _)| key).min()
+        let next = generations.filter_map(|keys| keys.iter_after(key).next());
+        next.map(|(key, _)| key).min_by_key(|key| Place::of(key))
     }
 
     pub(super) fn add_flush(&mut self, flush: Flush) {

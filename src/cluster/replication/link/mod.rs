@@ -5,6 +5,7 @@
 //!
 //! * `primary.rs` and `replica.rs`: the rules of the two ends. Start reading there.
 //! * `outbox.rs`: builds batches from the dirty set and from a scan, and handles their acknowledgement.
+//! * `rotation.rs`: the order in which dirty keys get their turn.
 //! * `queue.rs`: the keys that wait for a batch without being dirty.
 //! * `flushes.rs`: the flushes that the peer has yet to receive.
 //! * `deadlines.rs`: the flushes that are not due yet.
@@ -21,9 +22,9 @@ pub(super) mod outbox;
 pub(super) mod primary;
 mod queue;
 pub(super) mod replica;
+mod rotation;
 
 use std::hash::{BuildHasher, RandomState};
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -199,10 +200,22 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
     }
 
     /// Like [`Self::flush_delivered`], but spares the keys with any change that `is_spared` selects.
-    fn flush_except(&self, prefixes: Vec<Vec<u8>>, serial_max: u64, is_spared: fn(Change) -> bool) {
+    fn flush_except(
+        &self,
+        mut prefixes: Vec<Vec<u8>>,
+        serial_max: u64,
+        is_spared: fn(Change) -> bool,
+    ) {
         if prefixes.is_empty() {
             return;
         }
+        // Of the prefixes that no other one covers, only the last one before a key can cover it.
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
+        let is_covered = |key: &[u8]| {
+            let earlier = &prefixes[..prefixes.partition_point(|prefix| **prefix <= *key)];
+            earlier.last().is_some_and(|prefix| key.starts_with(prefix))
+        };
         // No client may write between the look at the dirty set and the flush.
         let mut stripes: Vec<_> = self.node.stripes.each().collect();
         // A copy of the keys could be as large as the dirty set. Clients cannot make their keyed 64-bit hashes collide.
@@ -211,12 +224,10 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
         let mut overflows = Vec::new();
         for stripe in &mut stripes {
             let set = stripe.set(self.link);
-            for prefix in &prefixes {
-                let keys = set.range((Bound::Included(prefix), Bound::Unbounded));
-                let keys = keys.take_while(|(key, _)| key.starts_with(prefix));
-                let keys = keys.filter(|(_, change)| is_spared(*change));
-                changed.extend(keys.map(|(key, _)| hasher.hash_one(key)));
-            }
+            let keys = set
+                .iter()
+                .filter(|(key, change)| is_spared(*change) && is_covered(key));
+            changed.extend(keys.map(|(key, _)| hasher.hash_one(key)));
             overflows.push(set.inferred_above());
         }
         changed.sort_unstable();

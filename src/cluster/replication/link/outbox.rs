@@ -1,16 +1,14 @@
 //! What one end of a link has to send: flushes first, then dirty keys, then the keys that a scan has found.
 
-use std::ops::Bound;
 use std::time::Duration;
 
-use arrayvec::ArrayVec;
-use larder_base::limits::BATCH_COUNT_MAX;
 use larder_base::util::owned_key::Key;
 
 use super::Context;
 use super::flushes::Flushes;
 use super::history::History;
 use super::queue::KeyQueue;
+use super::rotation::Rotation;
 use crate::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
 use crate::replication::items::{ALL_SERIALS, Serials, Stamp};
 use crate::replication::limits::{QueueLimit, batch_size};
@@ -101,8 +99,7 @@ pub(crate) struct Outbox<C> {
     pub(crate) flushes: Flushes,
     pub(crate) scan: Option<Scan<C>>,
     offered: Option<Offered>,
-    /// The stripe and the key after which the next batch continues, so that no key starves.
-    position: (usize, Key),
+    rotation: Rotation,
     /// The last batch that the peer has acknowledged left nothing to send.
     was_drained: bool,
     /// The catch-ups since the last one that left no overflow.
@@ -142,7 +139,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             flushes,
             scan: None,
             offered: None,
-            position: (0, Key::EMPTY),
+            rotation: Rotation::START,
             was_drained: false,
             catch_up_count: 0,
         }
@@ -281,46 +278,34 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         restore: &impl Fn(&[u8]) -> Option<Content>,
     ) -> bool {
         let stripes = &cx.node.stripes;
-        let (first, last_key) = self.position.clone();
-        // The first stripe is visited twice: after the last key that was sent, and finally up to it.
-        for step in 0..=stripes.count() {
-            let index = (first + step) % stripes.count();
-            let (mut start, end) = match step {
-                0 => (Bound::Excluded(last_key.clone()), Bound::Unbounded),
-                _ if index == first => (Bound::Unbounded, Bound::Included(&*last_key)),
-                _ => (Bound::Unbounded, Bound::Unbounded),
-            };
-            // Keys that add no entry count too, which bounds the work.
-            let mut fitting_count = builder.room();
-            // Clients wait for the stripe, so it is unlocked after each group of keys.
-            loop {
-                let mut stripe = stripes.lock(index);
-                let set = stripe.set(cx.link);
-                if set.len() == 0 {
-                    break;
+        let mut laps = self.rotation.begin(stripes.count());
+        // Keys that add no entry count too, which bounds the work.
+        let mut fitting_count = builder.room();
+        // Clients wait for a stripe, so it is unlocked after each group of keys.
+        while let Some(mut lap) = laps.pop_front() {
+            let mut stripe = stripes.lock(lap.stripe);
+            let set = stripe.set(cx.link);
+            if set.len() == 0 {
+                continue;
+            }
+            let group = lap.next_group(set);
+            cx.items.prefetch(&mut group.iter().map(|key| &**key));
+            for key in &group {
+                if fitting_count == 0 || builder.room() == 0 {
+                    return false;
                 }
-                let keys = set.range((start.as_ref().map(|key| &**key), end));
-                let keys = keys.map(|(key, _)| Key::new(key));
-                let group: ArrayVec<_, BATCH_COUNT_MAX> = keys.take(BATCH_COUNT_MAX).collect();
-                let is_last = !group.is_full();
-                cx.items.prefetch(&mut group.iter().map(|key| &**key));
-                for key in &group {
-                    if fitting_count == 0 || builder.room() == 0 {
-                        return false;
-                    }
-                    fitting_count -= 1;
-                    self.position = (index, key.clone());
-                    if !self.flushes.covers_after(builder.batch.flushes.len(), key) {
-                        offer_key(key, set.offer(key), builder, cx, restore);
-                        offered.dirty_keys.push((index, key.clone()));
-                    }
+                fitting_count -= 1;
+                self.rotation.pass(lap.stripe, key);
+                if !self.flushes.covers_after(builder.batch.flushes.len(), key) {
+                    offer_key(key, set.offer(key), builder, cx, restore);
+                    offered.dirty_keys.push((lap.stripe, key.clone()));
                 }
-                if is_last {
-                    break;
-                }
-                start = Bound::Excluded(self.position.1.clone());
+            }
+            if group.is_full() {
+                laps.push_back(lap);
             }
         }
+        self.rotation = Rotation::START;
         true
     }
 

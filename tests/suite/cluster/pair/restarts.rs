@@ -8,9 +8,10 @@ use rustix::process::Signal;
 use super::application::{Application, Reader, key};
 use super::failover::{assert_has_all, start_all};
 use super::{Pair, Role};
-use crate::support::Supervisor;
+use crate::admin::request;
 use crate::support::process::wait_until;
 use crate::support::third_party::needs;
+use crate::support::{Supervisor, path_text, text_file};
 
 const SESSIONS: Range<usize> = 0..300_000;
 
@@ -90,8 +91,16 @@ fn restarting_the_standby_first_loses_no_session() {
 #[test]
 fn a_primary_that_waits_for_its_standby_holds_deletes_and_flushes() {
     let mut pair = Pair::prepare(&[]);
-    pair.start_node(Role::Primary, &[]);
+    let token = text_file("a-token-for-the-operator");
+    pair.start_node(
+        Role::Primary,
+        &["--admin-token-file", path_text(token.path())],
+    );
     pair.await_stat(Role::Primary, "pair_state", "apart");
+    let admin = pair.admin_address(Role::Primary);
+    let bearer = "Authorization: Bearer a-token-for-the-operator\r\n";
+    let flush_status = || request(admin, "POST", "/api/v1/flush_all", bearer).status;
+    assert_eq!(flush_status(), 503);
     let exchanges = [
         ("delete user:1\r\n", "NOT_FOUND\r\n"),
         ("flush_prefix user:\r\n", "OK\r\n"),
@@ -107,4 +116,5 @@ fn a_primary_that_waits_for_its_standby_holds_deletes_and_flushes() {
     for (mut client, reply) in clients {
         client.expect(reply);
     }
+    assert_eq!(flush_status(), 200);
 }
