@@ -7,12 +7,14 @@
 //! **Invariant:** a pin is not released while parts of its value are lent. The shard enforces this itself, because safe
 //! code can obtain a second [`Pin`] with the same id, for example from another store.
 
+use std::collections::hash_map::Entry;
 use std::io::IoSlice;
 use std::ops::Range;
 
 use larder_base::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use parking_lot::MutexGuard;
 
+use super::upload_state::shrink_after_burst;
 use crate::Store;
 use crate::api::Pin;
 use crate::compress::codec::blocks::CopiedBlock;
@@ -105,6 +107,14 @@ impl Store {
         self.lock_shard_of(&pin).unpin(pin.id as usize);
     }
 
+    /// Whether pinned values take more than half of the memory of this pin's shard.
+    #[doc(hidden)]
+    pub fn is_crowded_by_pins(&self, pin: &Pin) -> bool {
+        let shard = self.lock_shard_of(pin);
+        let size = shard.transfers.pinned_size - shard.transfers.further_size;
+        size > shard.items.common.memory_per_shard() / 2
+    }
+
     /// Sends the next blocks of a compressed value through `output`. Bytes of the value that `send` refuses are
     /// discarded and decompressed again later, so that a slow client holds no memory.
     #[inline(never)]
@@ -155,14 +165,15 @@ impl Shard {
             shard: self.items.shard_number(),
             id: u32::try_from(self.transfers.pins.vacant_key()).unwrap_or(u32::MAX),
             remaining,
-            allows_another: !is_compressed && self.fits_pinned_share(remaining),
+            allows_another: !is_compressed && self.may_gather(remaining),
         }
     }
 
+    /// A pinned value cannot give its memory to its replacement, which fails in a full store that does not evict.
     #[inline(never)]
-    fn fits_pinned_share(&self, size: u32) -> bool {
-        self.transfers.pinned_size + u64::from(size)
-            <= self.items.common.memory_per_shard() / PINNED_SHARE
+    fn may_gather(&self, size: u32) -> bool {
+        let share = self.items.common.memory_per_shard() / PINNED_SHARE;
+        self.evicts() && self.transfers.pinned_size + u64::from(size) <= share
     }
 
     pub(crate) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
@@ -186,6 +197,10 @@ impl Shard {
         );
         let stored_size = header.stored_size(self.items.memory.at(handle));
         self.transfers.pinned_size += u64::from(stored_size);
+        if header.has(State::PINNED) {
+            *self.transfers.further_pins.entry(handle).or_default() += 1;
+            self.transfers.further_size += u64::from(stored_size);
+        }
         self.transfers.pins.insert(PinState {
             position: ReadPosition::at_start(handle, &header),
             blocks,
@@ -215,9 +230,12 @@ impl Shard {
     pub(crate) fn unpin(&mut self, id: usize) {
         let pins = &mut self.transfers.pins;
         pins[id].assert_not_lent();
-        self.transfers.pinned_size -= u64::from(pins[id].stored_size);
-        let head = pins.remove(id).head();
-        if pins.iter().any(|(_, pin)| pin.head() == head) {
+        let pin = pins.remove(id);
+        shrink_after_burst(pins);
+        let head = pin.head();
+        self.transfers.pinned_size -= u64::from(pin.stored_size);
+        if !self.transfers.further_pins.is_empty() && self.try_release_further_pin(head) {
+            self.transfers.further_size -= u64::from(pin.stored_size);
             return;
         }
         if item::kind_of(self.items.memory.at(head)) == ChunkKind::Detached {
@@ -229,6 +247,19 @@ impl Shard {
                 false,
             );
         }
+    }
+
+    /// Returns false if the value has no other pin.
+    #[cold]
+    fn try_release_further_pin(&mut self, head: ItemHandle) -> bool {
+        let Entry::Occupied(mut count) = self.transfers.further_pins.entry(head) else {
+            return false;
+        };
+        *count.get_mut() -= 1;
+        if *count.get() == 0 {
+            count.remove();
+        }
+        true
     }
 
     pub(super) fn unpin_all(&mut self) {
@@ -292,5 +323,29 @@ impl Items {
         } else {
             item::continuation_next(self.memory.chunk_header(chunk))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_base::time::Now;
+
+    use crate::testing::{config, pin};
+    use crate::{Put, Store};
+
+    #[test]
+    fn a_burst_of_pins_leaves_no_table_to_search() {
+        let now = Now {
+            uptime_s: 10,
+            unix_s: 1_800_000_000,
+        };
+        let store = Store::new(&config(64)).unwrap();
+        store.put(&store.key(b"k"), &Put::SET, &[7; 5000], now);
+        let pins: Vec<_> = (0..1000).map(|_| pin(&store, b"k", now).unwrap()).collect();
+        let slot = &store.slots[pins[0].shard as usize];
+        for pin in pins {
+            store.unpin(pin);
+        }
+        assert_eq!(slot.inspect().transfers.pins.capacity(), 0);
     }
 }

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use ahash::AHashMap;
 use larder_base::uptime::Uptime;
 use slab::Slab;
 
@@ -119,6 +120,7 @@ impl Uploads {
         self.all[id].assert_not_lent();
         let upload = self.all.remove(id);
         self.uncount(upload.counted, budget);
+        shrink_after_burst(&mut self.all);
         upload.state
     }
 
@@ -177,12 +179,24 @@ impl Uploads {
     }
 }
 
+/// Frees a table that has become empty after a burst. Its iterator would otherwise keep visiting every vacant entry.
+pub(super) fn shrink_after_burst<T>(table: &mut Slab<T>) {
+    const KEPT_CAPACITY_MAX: usize = 256;
+    if table.capacity() > KEPT_CAPACITY_MAX && table.is_empty() {
+        *table = Slab::new();
+    }
+}
+
 /// The large values that a shard is sending or receiving.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(super) pins: Slab<PinState>,
+    /// For each value with several pins, the number beyond the first. Most values have one, and need no entry.
+    pub(super) further_pins: AHashMap<ItemHandle, u32>,
     /// The stored bytes of the pinned values. A value counts once for each pin.
     pub(super) pinned_size: u64,
+    /// The part of `pinned_size` that comes from further pins.
+    pub(super) further_size: u64,
     pub(super) uploads: Uploads,
 }
 

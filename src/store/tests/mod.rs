@@ -466,6 +466,33 @@ fn a_pinned_value_survives_the_deletion_of_its_key() {
 }
 
 #[test]
+fn a_value_is_freed_with_its_last_pin() {
+    let store = store(&testing::config(64));
+    let long = vec![7; 300_000];
+    set(&store, b"k", &long, NOW);
+    let mut pins: Vec<_> = (0..1000).map(|_| pin(&store, b"k", NOW).unwrap()).collect();
+    assert!(!store.is_crowded_by_pins(&pins[0]), "a value counts once");
+    store.delete(&store.key(b"k"), &Delete::default(), NOW);
+    let last = pins.swap_remove(500);
+    pins.into_iter().for_each(|pin| store.unpin(pin));
+    assert_ne!(used_chunks(&store), 0);
+    assert!(send(&store, last, 70_000) == long);
+    assert_eq!(used_chunks(&store), 0);
+}
+
+#[test]
+fn a_client_pins_one_value_at_a_time_if_the_store_cannot_evict() {
+    let allows_another = |config: &StoreConfig| {
+        let store = store(config);
+        set(&store, b"k", &vec![7; 40_000], NOW);
+        pin(&store, b"k", NOW).unwrap().allows_another()
+    };
+    let config = testing::config(64);
+    assert!(allows_another(&config));
+    assert!(!testing::without_eviction(config).iter().any(allows_another));
+}
+
+#[test]
 fn a_set_that_is_too_large_deletes_the_old_value_and_other_modes_do_not() {
     let store = store(&testing::config(8));
     let long = vec![1; 1 << 20];
