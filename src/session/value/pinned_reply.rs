@@ -80,6 +80,15 @@ impl Session {
         reply.next_state = std::mem::take(&mut self.state);
         self.state = SessionState::Sending(reply);
     }
+
+    /// Whether the session is sending a value from a shard that has little memory left to evict.
+    pub(crate) fn pins_scarce_memory(&self, store: &Store) -> bool {
+        let SessionState::Sending(reply) = &self.state else {
+            return false;
+        };
+        let mut values = reply.values.iter();
+        values.any(|value| store.is_crowded_by_pins(&value.pin))
+    }
 }
 
 impl PinnedReply {
