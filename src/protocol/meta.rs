@@ -71,7 +71,13 @@ const CHECKED_FLAGS: u64 = bits(b"CDEFJMNORTb");
 impl Options {
     /// `others` is the number of tokens before the flags.
     #[inline(always)]
-    fn parse(key: &[u8], flags: &[u8], others: usize, now: Now) -> Result<Self, ProtocolError> {
+    fn parse(
+        name: CommandName,
+        key: &[u8],
+        flags: &[u8],
+        others: usize,
+        now: Now,
+    ) -> Result<Self, ProtocolError> {
         let mut options = Self::default();
         if !key::is_size(key.len()) {
             return Err(ProtocolError::BadFormat);
@@ -89,7 +95,7 @@ impl Options {
             }
             options.flags |= bit;
             if bit & CHECKED_FLAGS != 0 {
-                options.set(key, flag, value, now)?;
+                options.set(name, key, flag, value, now)?;
             } else if bit & PLAIN_FLAGS == 0 {
                 return Err(ProtocolError::InvalidFlag);
             }
@@ -99,8 +105,18 @@ impl Options {
 
     /// Parses the value of a flag.
     #[inline(never)]
-    fn set(&mut self, key: &[u8], flag: u8, value: &[u8], now: Now) -> Result<(), ProtocolError> {
+    fn set(
+        &mut self,
+        name: CommandName,
+        key: &[u8],
+        flag: u8,
+        value: &[u8],
+        now: Now,
+    ) -> Result<(), ProtocolError> {
         let expiry = || match number::exptime(value) {
+            Some(exptime) if flag == b'T' && name != CommandName::MetaSet => {
+                Ok(Some(Expiry::from_touch(exptime, now)))
+            }
             Some(exptime) => Ok(Some(Expiry::from_wire(exptime, now))),
             None => Err(ProtocolError::BadToken),
         };
@@ -246,7 +262,7 @@ pub(super) fn decode<'a>(
     now: Now,
 ) -> Result<KeyRequest<'a>, ProtocolError> {
     let others = if name == CommandName::MetaSet { 3 } else { 2 };
-    let options = Options::parse(key, flags, others, now).map_err(|error| match name {
+    let options = Options::parse(name, key, flags, others, now).map_err(|error| match name {
         // As in memcached, `ma` reports the same error for every bad flag, except for an overlong opaque token.
         CommandName::MetaArithmetic if error != ProtocolError::OpaqueTooLong => {
             ProtocolError::InvalidOrDuplicateFlag
@@ -429,7 +445,7 @@ mod tests {
     use crate::store::testing::NOW;
 
     fn options(flags: &str) -> Result<Options, ProtocolError> {
-        Options::parse(b"Zm9v", flags.as_bytes(), 2, NOW)
+        Options::parse(CommandName::MetaGet, b"Zm9v", flags.as_bytes(), 2, NOW)
     }
 
     #[test]

@@ -243,6 +243,9 @@ fn fetch_slow_path(
     let found = writer.fetch(how, |fetched| match fetched {
         Fetched::Hit(hit) => {
             count_hit(counters, hit, how, touches);
+            if how.touch == Some(Expiry::PAST_DATE) && hit.value_size() > 0 {
+                counters.sampler.note_expired_store(now.uptime_s);
+            }
             // An item that this request created is logged as a miss.
             if !hit.created() {
                 seen = Ok((hit.class(), hit.value_size()));
@@ -574,11 +577,11 @@ fn arithmetic(
         return;
     }
     let counters = ctx.counters();
+    if matches!(&result, Ok(counted) if counted.expiry == Expiry::PAST_DATE) {
+        counters.sampler.note_expired_store(now.uptime_s);
+    }
     match (&result, how.decrement) {
         (Ok(counted), _) if counted.created => {
-            if counted.expiry == Expiry::PAST_DATE {
-                counters.sampler.note_expired_store(now.uptime_s);
-            }
             let put = Put {
                 mode: PutMode::Add,
                 expiry: counted.expiry,

@@ -83,7 +83,7 @@ pub struct Sampler {
     traffic: Mutex<Samples>,
     /// The two halves of the address of the client that is being served, or zero.
     client: [Counter; 2],
-    /// The uptime and the client of the latest value that had already expired when it was stored.
+    /// The uptime and the client of the latest value that had already expired when it was stored or touched.
     pub(crate) expired_store: Mutex<Option<(u32, Option<IpAddr>)>>,
 }
 

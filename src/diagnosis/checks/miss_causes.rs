@@ -19,7 +19,8 @@ use crate::diagnosis::{ServerMetrics, SlabClassMetrics};
 use crate::report::units::{self, count, duration_words, rounded};
 use crate::stats::failures::FailureKind;
 use crate::stats::recent::RecentCounter::{
-    Evictions, Flushes, GetExpired, GetFlushed, GetMisses, Requests, StoreNoMemory, StoreTooLarge,
+    Evictions, Flushes, GetExpired, GetFlushed, GetMisses, Requests, StoreExpired, StoreNoMemory,
+    StoreTooLarge,
 };
 use crate::store::miss_cause::MissCause;
 
@@ -373,6 +374,9 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
         return stampede(key);
     }
     if is_most(metrics.events[GetExpired].recent) {
+        if let Some(explanation) = past_dates(metrics, metrics.events[GetExpired].recent as f64) {
+            return explanation;
+        }
         let share = percent(metrics.events[GetExpired].recent, misses);
         let ttl = group.map(ttl).unwrap_or_default();
         let seen = format!("{share} % of the misses are for expired items{ttl}");
@@ -594,6 +598,18 @@ pub(super) fn fix_for_frozen_pages(metrics: &ServerMetrics) -> Option<Fix> {
     }
 }
 
+/// Explains this many recent misses if expiries in the past account for most of them. The TTLs of the sets do not show
+/// those of touches, and the advice to lengthen them would be the opposite of the fix.
+fn past_dates(metrics: &ServerMetrics, misses: f64) -> Option<Explanation> {
+    let expired = &metrics.events[StoreExpired];
+    let is_most = metrics.has_expired_stores == Some(true) && 2.0 * expired.recent as f64 >= misses;
+    is_most.then(|| {
+        let client = super::latest_sender(expired);
+        let seen = format!("many items are given an expiry in the past{client}");
+        CauseKind::Loss.with(seen, past_expiry_fix())
+    })
+}
+
 fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
     let keys = keys(group);
     let now = &group.now;
@@ -603,6 +619,9 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
             format!("many {keys} are already expired when they are stored{client}"),
             past_expiry_fix(),
         );
+    }
+    if let Some(explanation) = past_dates(metrics, now.misses * metrics.period_s as f64) {
+        return explanation;
     }
     let seen = format!(
         "many {keys} have expired when they are requested{}",

@@ -94,7 +94,7 @@ pub(crate) struct ServerMetrics {
     pub(crate) period_s: u64,
     pub(crate) events: Events,
     pub(crate) recent_touch_hits: u64,
-    /// Whether any of the recent `store_expired` come from stores, and not from touches.
+    /// Whether any of the recent `store_expired` come from recent requests. Release 0.11.0 leaves out all touches.
     pub(crate) has_expired_stores: Option<bool>,
     pub(crate) get_p99_us: Option<u64>,
     pub(crate) trends: Trends,

@@ -27,7 +27,7 @@ stats_table! {
         events: Events = "",
         /// Includes the hits of `gat`.
         touch_hits: u64,
-        /// Whether a value was stored with an expiry in the past. `store_expired` also counts such touches.
+        /// Whether a value was given an expiry in the past. `store_expired` counts it only once it is freed.
         has_expired_stores: Option<bool>,
         /// Absent if there were too few gets.
         get_p99_us: Option<u64>,

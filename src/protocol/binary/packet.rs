@@ -74,7 +74,7 @@ pub fn first(input: &[u8], now: Now, with_cas: bool) -> Result<Request<'_>, Unde
         return Err(Undecoded::Partial(head_size));
     }
     let head = header.head(input);
-    let expiry = || Expiry::from_wire(head.exptime(), now);
+    let expiry = || Expiry::from_touch(head.exptime(), now);
     let put = |mode| put(&header, input, mode, now, with_cas);
     let verb = opcode.verb();
     let (name, operation) = match verb {

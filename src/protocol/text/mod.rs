@@ -425,7 +425,7 @@ fn get_and_touch<'a>(
     }
     let exptime =
         number::exptime(exptime).ok_or(LineRefusal::plain(ProtocolError::InvalidExptime))?;
-    get(name, tokens, Some(Expiry::from_wire(exptime, now)), line)
+    get(name, tokens, Some(Expiry::from_touch(exptime, now)), line)
 }
 
 fn data_size(token: &[u8]) -> Option<u32> {
@@ -563,7 +563,7 @@ fn key_and_number(
     }
     let operation = if name == CommandName::Touch {
         let exptime = number::exptime(word).ok_or(refused(ProtocolError::InvalidExptime))?;
-        Operation::Touch(Expiry::from_wire(exptime, now))
+        Operation::Touch(Expiry::from_touch(exptime, now))
     } else {
         let delta = number::delta(word).ok_or(refused(ProtocolError::InvalidDeltaArgument))?;
         Operation::Arithmetic(Arithmetic::new(delta, name == CommandName::Decr))

@@ -91,6 +91,29 @@ fn a_lock_that_is_released_by_a_touch_is_healthy() {
 }
 
 #[test]
+fn sessions_that_are_renewed_with_a_ttl_above_30_days_are_a_warning() {
+    for (renewal, reply) in [
+        ("touch KEY 5184000", "TOUCHED"),
+        ("gat 5184000 KEY", "VALUE KEY 0 1\r\n1\r\nEND"),
+        ("mg KEY T1209600000", "HD"),
+        ("ma KEY T5184000", "HD"),
+    ] {
+        let mut site = Site::start(&[]);
+        let visit = format!("set KEY 0 1800 1\r\n1\r\n{renewal}\r\nget KEY\r\n");
+        let replies = format!("STORED\r\n{reply}\r\nEND\r\n");
+        site.expect_cause(&["from 127.0.0.1", "2592000"], |site| {
+            let keys = (0..200).map(|number| format!("session:{number}"));
+            let visits = keys.map(|key| (visit.replace("KEY", &key), replies.replace("KEY", &key)));
+            site.client.ask_all(visits);
+            site.pass_ten_seconds();
+        });
+        let report = site.doctor(&["--json"]).stdout;
+        let report = String::from_utf8_lossy(&report);
+        assert!(!report.contains("longer TTLs"), "{report}");
+    }
+}
+
+#[test]
 fn counters_that_are_created_with_a_ttl_above_30_days_are_a_warning() {
     let mut site = Site::start(&[]);
     site.expect_cause(&["already expired", "from 127.0.0.1"], |site| {

@@ -87,7 +87,7 @@ pub(crate) fn recent(shared: &Shared, now: Now) -> RecentStats {
     }
 }
 
-/// The uptime and the client of the latest store, as opposed to a touch, with an expiry in the past.
+/// The uptime and the client of the latest store or touch with an expiry in the past.
 fn latest_expired_store(shared: &Shared) -> Option<(u32, Option<IpAddr>)> {
     let workers = shared.registry.workers().iter();
     workers
