@@ -25,9 +25,9 @@
 #            --tls-server-name cache-larder-0.cache-larder.default.svc.cluster.local \
 #            --user replication --password-file /etc/larder/secrets/replication.password doctor
 #
-# When you or cert-manager renew the certificate in the Secret, the pods load it before the old one expires. Do not mount
-# the Secret with subPath, because Kubernetes never updates such files. Other changes, such as new users or a new CA,
-# need a reload of every pod once the files have arrived there, which can take two minutes:
+# When you or cert-manager renew the certificate or its CA in the Secret, the pods load them as soon as the files have
+# arrived, which can take two minutes. Do not mount the Secret with subPath, because Kubernetes never updates such files.
+# Other changes, such as new users, then need a reload of every pod:
 #
 #        kubectl exec cache-larder-0 -- kill -HUP 1
 
@@ -41,6 +41,7 @@ extraArgs:
   - --auth-file=/etc/larder/secrets/users
   - --enable-sasl
   - --enable-ssl
+  - --ssl-auto-reload
   - --extended=ssl_chain_cert=/etc/larder/secrets/tls.crt,ssl_key=/etc/larder/secrets/tls.key
 extraVolumes:
   - name: secrets

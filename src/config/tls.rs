@@ -64,6 +64,9 @@ with_defaults! {
         /// OpenSSL names of TLS 1.2 suites; `None` enables all supported ones.
         pub ciphers: Option<String>,
         pub session_cache: bool,
+        /// Load changed files at once, instead of shortly before the certificate expires.
+        #[doc(hidden)]
+        pub auto_reload: bool,
         /// Ignored.
         pub write_buffer_size: u32 = 16 << 10,
     }

@@ -9,8 +9,8 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{CertificateError, ClientConfig, ClientConnection, Stream};
 
+use super::chain::Chain;
 use super::lookup::resolve;
-use super::x509::{Certificate, Validity};
 use crate::net::trusted_certificates::{Certificates, client_config, explain};
 
 /// See [`tls_config`].
@@ -114,10 +114,10 @@ pub(crate) fn tls_config(
         .map_err(|error| format!("it does not match the certificate: {error}"))
 }
 
-/// The validity of the client certificate, if there is one.
-pub(crate) fn own_validity(tls: &OutgoingTls) -> Option<Validity> {
+/// The client certificate, if there is one.
+pub(crate) fn own_chain(tls: &OutgoingTls, now_unix_s: i64) -> Option<Chain> {
     let own = tls.client_auth_cert_resolver.resolve(&[], &[])?;
-    Certificate::parse(own.cert.first()?).ok()?.validity().ok()
+    Chain::new(own.cert.clone(), now_unix_s)
 }
 
 /// Whether the error means that the server has closed the connection. A server checks the client certificate after the

@@ -65,14 +65,7 @@ pub(crate) fn client_config(
     host_names: Arc<HostNames>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(ring::default_provider());
-    let mut authorities = RootCertStore::empty();
-    // Skip unparsable certificates: the CA bundle of some systems has one that rustls rejects.
-    authorities.add_parsable_certificates(trusted.iter().cloned());
-    let verifier = TrustedServers {
-        authorities,
-        trusted,
-        host_names,
-    };
+    let verifier = TrustedServers::new(trusted, host_names);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -81,6 +74,16 @@ pub(crate) fn client_config(
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
     }))
+}
+
+/// Whether a client that trusts these certificates accepts a server's chain now, if it has the right name.
+pub(crate) fn verifies(trusted: Certificates, chain: &[CertificateDer<'_>]) -> bool {
+    let verifier = TrustedServers::new(trusted, Arc::default());
+    chain.split_first().is_some_and(|(own, intermediates)| {
+        ParsedCertificate::try_from(own)
+            .and_then(|parsed| verifier.verify_issuer(own, &parsed, intermediates, UnixTime::now()))
+            .is_ok()
+    })
 }
 
 /// Overrides an unknown-issuer error if the certificate itself is listed in `trusted`.
@@ -223,6 +226,36 @@ struct TrustedServers {
     host_names: Arc<HostNames>,
 }
 
+impl TrustedServers {
+    fn new(trusted: Certificates, host_names: Arc<HostNames>) -> Self {
+        let mut authorities = RootCertStore::empty();
+        // Skip unparsable certificates: the CA bundle of some systems has one that rustls rejects.
+        authorities.add_parsable_certificates(trusted.iter().cloned());
+        Self {
+            authorities,
+            trusted,
+            host_names,
+        }
+    }
+
+    fn verify_issuer(
+        &self,
+        certificate: &CertificateDer<'_>,
+        parsed: &ParsedCertificate<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let signed = verify_server_cert_signed_by_trust_anchor(
+            parsed,
+            &self.authorities,
+            intermediates,
+            now,
+            ALGORITHMS.all,
+        );
+        accept_trusted(signed, &self.trusted, certificate)
+    }
+}
+
 impl ServerCertVerifier for TrustedServers {
     fn verify_server_cert(
         &self,
@@ -248,14 +281,7 @@ impl ServerCertVerifier for TrustedServers {
             }
             error => error,
         })?;
-        let signed = verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.authorities,
-            intermediates,
-            now,
-            ALGORITHMS.all,
-        );
-        accept_trusted(signed, &self.trusted, certificate)?;
+        self.verify_issuer(certificate, &parsed, intermediates, now)?;
         self.host_names.verify(&parsed, name)?;
         Ok(ServerCertVerified::assertion())
     }

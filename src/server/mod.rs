@@ -9,7 +9,7 @@
 //! * `accept/` has the listeners, the acceptor thread and the TLS handshake threads.
 //! * `worker/` has the event loop that accepts and serves connections.
 //! * `auth/` loads credential files and hashes passwords off the workers.
-//! * `certificate_renewal.rs` loads renewed certificates before the old ones expire.
+//! * `certificate_renewal/` loads renewed certificates before the old ones expire.
 //! * `storage/` persists items: warm restart, snapshots and the flash tier.
 //! * `cluster/` keeps the node list up to date, and `replication/` runs the replication threads.
 //! * `startup.rs` has the startup steps between allocating memory and serving clients.

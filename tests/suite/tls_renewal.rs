@@ -5,6 +5,7 @@
 )]
 
 use std::fs;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::symlink;
 use std::sync::Arc;
@@ -92,6 +93,110 @@ fn staged_files_wait_for_a_reload() {
     authority.sign("server");
     await_polls();
     assert_eq!(presented(&authority, server.address()), old);
+}
+
+/// Replaces files of `to` with those of `from`.
+fn install(from: &Authority, to: &Authority, files: &[(&str, &str)]) {
+    for (name, ending) in files {
+        fs::copy(from.path(name, ending), to.path(name, ending)).unwrap();
+    }
+}
+
+const SERVER_FILES: [(&str, &str); 2] = [("server", "pem"), ("server", "key")];
+const CA_FILE: [(&str, &str); 1] = [("ca", "pem")];
+
+fn accepts(authority: &Authority, client: Option<&str>, address: SocketAddr) -> bool {
+    let mut stream = connect(&authority.client(client), address);
+    stream.write_all(b"mn\r\n").is_ok() && stream.read_exact(&mut [0; 4]).is_ok()
+}
+
+#[test]
+fn with_auto_reload_any_valid_change_is_loaded() {
+    let authority = Authority::new();
+    let words = authority.words();
+    let server = Server::start(&[
+        "-Z",
+        "-o",
+        &words,
+        "--ssl-verify-mode=1",
+        "--ssl-auto-reload",
+    ]);
+    authority.sign_for("server", DAY * 90);
+    await_renewal(&authority, server.address());
+
+    let valid = on_disk(&authority, "server");
+    authority.sign_for("server", Duration::ZERO);
+    await_polls();
+    assert_eq!(presented(&authority, server.address()), valid);
+}
+
+#[test]
+fn with_auto_reload_a_new_ca_alone_is_loaded() {
+    let authority = Authority::new();
+    authority.sign("shop");
+    let words = authority.words();
+    let server = Server::start(&[
+        "-Z",
+        "-o",
+        &words,
+        "--ssl-verify-mode=2",
+        "--ssl-auto-reload",
+    ]);
+    assert!(accepts(&authority, Some("shop"), server.address()));
+    install(&Authority::new(), &authority, &CA_FILE);
+    assert!(wait_until(|| !accepts(
+        &authority,
+        Some("shop"),
+        server.address()
+    )));
+}
+
+/// Starts a node that would replicate with the CA file of `peers`.
+fn start_replicating(own: &Authority, peers: &Authority) -> Server {
+    let ca = format!("--replication-ca={}", peers.path("ca", "pem").display());
+    let replication = ["--copies=s:=dalli", "--cluster-state=FOLDER/nodes", &ca];
+    Server::start(&[&["-Z", "-o", &own.words()], &replication[..]].concat())
+}
+
+#[test]
+fn a_certificate_follows_the_ca_of_replication() {
+    let authority = Authority::new();
+    let server = start_replicating(&authority, &authority);
+    let renewed = Authority::new();
+    install(&renewed, &authority, &SERVER_FILES);
+    await_polls();
+    assert!(accepts(&authority, None, server.address()));
+    install(&renewed, &authority, &CA_FILE);
+    assert!(wait_until(|| accepts(&renewed, None, server.address())));
+}
+
+#[test]
+fn staged_files_wait_although_the_ca_of_replication_verifies_only_them() {
+    let authority = Authority::new();
+    let staged = Authority::new();
+    let server = start_replicating(&authority, &staged);
+    install(&staged, &authority, &SERVER_FILES);
+    await_polls();
+    assert!(accepts(&authority, None, server.address()));
+}
+
+#[test]
+fn an_intermediate_that_expires_first_is_reported_and_renewed() {
+    let authority = Authority::new();
+    authority.sign_for("intermediate", DAY * 2);
+    let chain =
+        ["server", "intermediate"].map(|name| fs::read(authority.path(name, "pem")).unwrap());
+    fs::write(authority.path("server", "pem"), chain.concat()).unwrap();
+    let (server, address) = Server::start_with_tls_port(&authority, &[]);
+    let days_left = server
+        .connect()
+        .find_stat("stats larder", "tls_certificate_days_left");
+    assert!(
+        matches!(days_left.as_deref(), Some("1" | "2")),
+        "{days_left:?}"
+    );
+    authority.sign_for("server", DAY * 90);
+    await_renewal(&authority, address);
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub(super) const ROWS: &[Setting] = &[
         help: "PEM file with the server certificate, followed by the intermediate certificates. SIGHUP and the \
                command `refresh_certs` read the file again, without affecting open connections. A renewed \
                certificate is also loaded automatically in the last tenth of the old one's lifetime, but at most 30 \
-               days before it expires.",
+               days before it expires. In a chain, the certificate that expires first decides.",
         stat: stat_or("ssl_chain_cert", "NULL"),
         ..text!("FILE", tls.chain_cert)
     },
@@ -31,6 +31,13 @@ pub(super) const ROWS: &[Setting] = &[
                daemon should have read access.",
         stat: stat_or("ssl_key", "NULL"),
         ..text!("FILE", tls.key)
+    },
+    Setting {
+        name: "ssl-auto-reload",
+        help: "Load the files of --ssl-chain-cert, --ssl-key and --ssl-ca-cert within seconds of any change, if they \
+               are complete and valid. Set this if a program such as cert-manager renews them. Without it, changed \
+               files wait for a reload until the certificate is about to expire.",
+        ..switch!(tls.auto_reload)
     },
     Setting {
         name: "ssl-verify-mode",

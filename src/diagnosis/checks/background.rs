@@ -20,14 +20,14 @@ impl CertificateValidity {
     /// How long before the expiry the warning begins.
     ///
     /// A short-lived certificate is renewed automatically, and always expires soon. It is overdue only near the end of
-    /// its lifetime, because some issuers wait for nine tenths of it.
-    pub(crate) fn warning_s(&self) -> u64 {
-        (30 * DAY_S).min(self.lifetime_s() / 10)
+    /// its lifetime, because Vault's agent waits for up to 92% of it.
+    fn warning_s(&self) -> u64 {
+        (30 * DAY_S).min(self.lifetime_s().saturating_mul(7) / 100)
     }
 }
 
 fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnoses<'_>) {
-    let meaning = "clients reject an expired certificate";
+    let meaning = "clients reject a certificate once it or an intermediate in its file has expired";
     let fix = "replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container";
     let left_s = certificate.ends.abs_diff(now_unix_s);
     let left = duration_words(left_s);

@@ -28,13 +28,14 @@ fn diagnose(left_s: i64, lifetime_s: Option<i64>) -> Diagnosis {
 fn the_remaining_time_is_judged_against_the_lifetime() {
     for (left_s, lifetime_s, severity) in [
         (DAY_S, Some(DAY_S), Fine),
-        (144 * MINUTE_S, Some(DAY_S), Fine),
-        (143 * MINUTE_S, Some(DAY_S), Warning),
+        (101 * MINUTE_S, Some(DAY_S), Fine),
+        (100 * MINUTE_S, Some(DAY_S), Warning),
         (72 * MINUTE_S, Some(DAY_S), Warning),
         (71 * MINUTE_S, Some(DAY_S), Critical),
         (-DAY_S, Some(DAY_S), Critical),
         (29 * DAY_S, Some(90 * DAY_S), Fine),
-        (8 * DAY_S, Some(90 * DAY_S), Warning),
+        (7 * DAY_S, Some(90 * DAY_S), Fine),
+        (6 * DAY_S, Some(90 * DAY_S), Warning),
         (30 * DAY_S, Some(3650 * DAY_S), Fine),
         (29 * DAY_S, Some(3650 * DAY_S), Warning),
         // An older larderd does not report the start of the validity.
@@ -53,6 +54,6 @@ fn the_lifetime_is_named_if_it_lowers_the_thresholds() {
         short,
         "the TLS certificate expires in 30 minutes; its lifetime is 5 days"
     );
-    let long = diagnose(20 * DAY_S, Some(365 * DAY_S)).seen;
+    let long = diagnose(20 * DAY_S, Some(730 * DAY_S)).seen;
     assert_eq!(long, "the TLS certificate expires in 20 days");
 }

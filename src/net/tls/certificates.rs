@@ -23,6 +23,7 @@ use super::TlsStream;
 use crate::config::Config;
 use crate::config::tls::{TlsConfig, TlsVersion, verify};
 use crate::limits::{CERTIFICATE_FILE_SIZE_MAX, TLS_SESSION_COUNT_MAX};
+use crate::net::chain::Chain;
 use crate::net::trusted_certificates::{Certificates, TrustedClients, explain_skipped};
 use crate::net::x509::{Certificate, Validity};
 use crate::time::FIRST_UPTIME_S;
@@ -102,7 +103,14 @@ pub struct ServerTls {
 struct Material {
     /// By client certificate mode.
     configs: BTreeMap<u8, Arc<ServerConfig>>,
-    validity: Validity,
+    contents: Arc<CertificateFiles>,
+}
+
+/// What the certificate files contained. The key follows from the chain.
+#[derive(Debug, PartialEq)]
+pub(crate) struct CertificateFiles {
+    pub(crate) chain: Chain,
+    authorities: Option<Certificates>,
 }
 
 /// Certificates that have been read, but are not in use yet.
@@ -112,9 +120,9 @@ pub(crate) struct PendingRefresh<'a> {
 }
 
 impl PendingRefresh<'_> {
-    pub(crate) fn validity(&self) -> Validity {
-        // All listeners use the same certificate file.
-        self.loaded[0].validity
+    /// See [`ServerTls::contents`].
+    pub(crate) fn contents(&self) -> &CertificateFiles {
+        &self.loaded[0].contents
     }
 
     pub(crate) fn apply(self, now_s: u32) {
@@ -212,7 +220,11 @@ impl ServerTls {
     }
 
     pub(crate) fn validity(&self) -> Validity {
-        self.material.load().validity
+        self.material.load().contents.chain.validity()
+    }
+
+    pub(crate) fn contents(&self) -> Arc<CertificateFiles> {
+        Arc::clone(&self.material.load().contents)
     }
 }
 
@@ -242,8 +254,9 @@ impl Material {
             let key = key_path.display();
             format!("-o ssl_chain_cert={chain},ssl_key={key}")
         };
-        let (certified, validity) =
-            certify(chain, key, &provider).map_err(|error| fail(&files(), error))?;
+        let now_unix_s = i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX);
+        let (certified, chain) =
+            certify(chain, key, &provider, now_unix_s).map_err(|error| fail(&files(), error))?;
         let resolver = Arc::new(SingleCertAndKey::from(certified));
         let mut configs = BTreeMap::new();
         for &mode in modes {
@@ -251,14 +264,17 @@ impl Material {
                 .with_cert_resolver(resolver.clone());
             configs.insert(mode, Arc::new(with_sessions(config, settings)));
         }
-        let now_unix_s = i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX);
-        if validity.not_after_unix_s < now_unix_s {
+        let file = chain_path.display();
+        if chain.validity().not_after_unix_s < now_unix_s {
+            warnings.push(format!("the certificate has expired  file={file}"));
+        } else if chain.has_expired_intermediate() {
             warnings.push(format!(
-                "the certificate has expired  file={}",
-                chain_path.display()
+                "an intermediate certificate has expired; replace it, or remove it if clients do not need it  file={file}"
             ));
         }
-        Ok(Self { configs, validity })
+        let authorities = authorities.map(|(_, certificates)| certificates);
+        let contents = Arc::new(CertificateFiles { chain, authorities });
+        Ok(Self { configs, contents })
     }
 }
 
@@ -486,7 +502,7 @@ fn with_sessions(mut config: ServerConfig, settings: &TlsConfig) -> ServerConfig
     config
 }
 
-/// Checks that certificate and key match. Also returns the validity of the certificate.
+/// Checks that certificate and key match. Also returns the chain.
 ///
 /// rustls has a function for this, but it rejects X.509 version 1 certificates, which `openssl x509 -req` produces and
 /// clients accept.
@@ -494,19 +510,19 @@ fn certify(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     provider: &CryptoProvider,
-) -> Result<(CertifiedKey, Validity), String> {
+    now_unix_s: i64,
+) -> Result<(CertifiedKey, Chain), String> {
     let key = provider.key_provider.load_private_key(key);
     let key = key.map_err(|_| {
         "the private key is not supported; use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519"
     })?;
-    let fields = Certificate::parse(&chain[0])
-        .and_then(|first| Ok((first.public_key()?, first.validity()?)));
-    let (public_key, validity) =
-        fields.map_err(|_| "the first certificate cannot be read".to_owned())?;
+    let public_key = Certificate::parse(&chain[0]).and_then(|first| first.public_key());
+    let fields = public_key.ok().zip(Chain::new(chain.clone(), now_unix_s));
+    let (public_key, parsed) = fields.ok_or("the first certificate cannot be read")?;
     if key.public_key().is_some_and(|own| *own != *public_key) {
         return Err("the key does not belong to the first certificate".to_owned());
     }
-    Ok((CertifiedKey::new(chain, key), validity))
+    Ok((CertifiedKey::new(chain, key), parsed))
 }
 
 #[cfg(test)]

@@ -16,10 +16,12 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use crate::config::cluster::EtcdConfig;
+use crate::net::chain::Chain;
 use crate::net::http_client::HttpClient;
 use crate::net::outgoing;
 use crate::server::auth::credentials::CredentialFiles;
-use crate::server::certificate_renewal::CertificateRenewal;
+use crate::server::certificate_renewal::file_watch::{FileWatch, Found};
+use crate::server::certificate_renewal::{is_due, is_renewed, now_unix_s};
 use crate::start_error::StartError;
 
 /// Timeout for one request to one member.
@@ -103,7 +105,9 @@ pub(super) struct EtcdValue {
 
 pub(super) struct EtcdClient {
     http: HttpClient,
-    certificate_renewal: CertificateRenewal,
+    /// The client certificate of `http`.
+    chain: Option<Chain>,
+    certificate_watch: FileWatch,
     config: EtcdConfig,
     /// The member that answered last.
     current: usize,
@@ -122,9 +126,11 @@ impl EtcdClient {
     pub(super) fn new(config: &EtcdConfig) -> Result<Self, StartError> {
         let files = &config.credentials;
         let paths = [&files.cert_file, &files.key_file, &files.ca_file];
+        let http = http_client(config)?;
         let client = Self {
-            http: http_client(config)?,
-            certificate_renewal: CertificateRenewal::new("cluster-etcd-cert", paths),
+            chain: own_chain(http.tls()),
+            http,
+            certificate_watch: FileWatch::new("cluster-etcd-cert", paths),
             config: config.clone(),
             current: 0,
             token: None,
@@ -141,25 +147,30 @@ impl EtcdClient {
         self.token = None;
         self.login_pause = None;
         match http_client(&self.config) {
-            Ok(http) => self.http = http,
+            Ok(http) => self.use_http(http),
             Err(error) => log::error!("cluster: keeping the old certificates for etcd: {error}"),
         }
     }
 
+    fn use_http(&mut self, http: HttpClient) {
+        self.chain = own_chain(http.tls());
+        self.http = http;
+    }
+
     fn renew_certificate(&mut self) {
-        let Some(current) = outgoing::own_validity(self.http.tls()) else {
-            return;
+        let Some(current) = self.chain.as_ref().filter(|it| is_due(it, now_unix_s())) else {
+            return self.certificate_watch.pause();
         };
         let files = credentials(&self.config);
         let load = || {
-            files.tls().map(|tls| {
-                let validity = outgoing::own_validity(&tls).unwrap_or(current);
-                (tls, validity)
+            files.tls().map(|tls| match own_chain(&tls) {
+                Some(new) if is_renewed(current, &new, now_unix_s()) => Found::Replacement(tls),
+                _ => Found::Unfit,
             })
         };
-        if let Some(tls) = self.certificate_renewal.poll(current, load) {
+        if let Some(tls) = self.certificate_watch.poll(load) {
             files.check_modes("etcd");
-            self.http = HttpClient::new(tls, ANSWER_SIZE_MAX);
+            self.use_http(HttpClient::new(tls, ANSWER_SIZE_MAX));
         }
     }
 
@@ -363,6 +374,10 @@ const fn credentials(config: &EtcdConfig) -> CredentialFiles<'_> {
         settings: &config.credentials,
         option: "--cluster-etcd",
     }
+}
+
+fn own_chain(tls: &outgoing::OutgoingTls) -> Option<Chain> {
+    outgoing::own_chain(tls, now_unix_s())
 }
 
 fn http_client(config: &EtcdConfig) -> Result<HttpClient, StartError> {
