@@ -151,6 +151,15 @@ groups:
           summary: "{{ $labels.instance }} was paused for {{ $value | humanizePercentage }} of the time"
           description: "Requests wait while the server cannot run, and clients may time out. Look for SIGSTOP or a debugger, a frozen container, and a virtual machine that was paused or migrated."
 
+      - alert: LarderPaused
+        expr: rate(larder_stalled_seconds_total{cause="pause"}[5m]) >= 0.50
+        labels:
+          severity: critical
+          rule: stalls
+        annotations:
+          summary: "{{ $labels.instance }} was paused for {{ $value | humanizePercentage }} of the time"
+          description: "Requests wait while the server cannot run, and clients may time out. Look for SIGSTOP or a debugger, a frozen container, and a virtual machine that was paused or migrated."
+
       - alert: LarderThrottled
         expr: >-
           rate(larder_stalled_seconds_total{cause="run_queue"}[5m]) > 0.10
@@ -158,6 +167,18 @@ groups:
         for: 5m
         labels:
           severity: warning
+          rule: stalls
+        annotations:
+          summary: "CPU throttling keeps {{ $labels.instance }} from running for {{ $value | humanizePercentage }} of the time"
+          description: "Requests wait while the server cannot run, and clients may time out. Raise or remove the CPU limit of the container, or CPUQuota in the systemd unit."
+
+      - alert: LarderThrottled
+        expr: >-
+          rate(larder_stalled_seconds_total{cause="run_queue"}[5m]) >= 0.50
+          and ignoring (cause) rate(larder_stalled_seconds_total{cause="throttling"}[5m]) >= 0.25
+        for: 5m
+        labels:
+          severity: critical
           rule: stalls
         annotations:
           summary: "CPU throttling keeps {{ $labels.instance }} from running for {{ $value | humanizePercentage }} of the time"
@@ -195,6 +216,18 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail"
           description: "Clients get errors instead of results. Look up the kind of error and the client in `larder stats failures`."
 
+      - alert: LarderRequestsFail
+        expr: |
+          sum without (kind) (rate(larder_failed_requests_total[5m])) / rate(larder_requests_total[5m]) > 0.50
+          and sum without (kind) (increase(larder_failed_requests_total[5m])) >= 20
+        for: 1m
+        labels:
+          severity: critical
+          rule: failures
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail"
+          description: "Clients get errors instead of results. Look up the kind of error and the client in `larder stats failures`."
+
       - alert: LarderLoginFailures
         expr: rate(larder_login_failures_total[10m]) > 1
         for: 10m
@@ -208,15 +241,15 @@ groups:
       - alert: LarderCertificateEnds
         expr: |
           (larder_tls_certificate_not_after_timestamp_seconds - time()) / 86400 < 30
-          unless 10 * (larder_tls_certificate_not_after_timestamp_seconds - time())
-            >= larder_tls_certificate_not_after_timestamp_seconds - larder_tls_certificate_not_before_timestamp_seconds
+          unless 100 * (larder_tls_certificate_not_after_timestamp_seconds - time())
+            >= 7 * (larder_tls_certificate_not_after_timestamp_seconds - larder_tls_certificate_not_before_timestamp_seconds)
         for: 5m
         labels:
           severity: warning
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
+          description: "Clients reject a certificate once it or an intermediate in its file has expired. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderCertificateEnds
         expr: |
@@ -229,7 +262,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject an expired certificate. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
+          description: "Clients reject a certificate once it or an intermediate in its file has expired. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderCertificateNotTaken
         expr: increase(larder_tls_refresh_failures_total[1h]) > 0

@@ -54,8 +54,10 @@ fn metrics(alert: &str, value: f64) -> ServerMetrics {
             }];
         }
         "LarderRequestsFail" => {
-            let share = &mut metrics.failures.insert(FailureMetrics::default()).long;
-            (share.failed, share.requests) = (count(1e6), 1_000_000);
+            let failures = metrics.failures.insert(FailureMetrics::default());
+            for share in [&mut failures.long, &mut failures.short] {
+                (share.failed, share.requests) = (count(1e6), 1_000_000);
+            }
         }
         "LarderSlow" => metrics.get_p99_us = Some(count(1e6)),
         "LarderPaused" => {
@@ -84,7 +86,7 @@ fn metrics(alert: &str, value: f64) -> ServerMetrics {
         }
         "LarderCertificateEnds" => {
             metrics.larder.certificate = Some(CertificateValidity {
-                starts: Some(-365 * 86_400),
+                starts: Some(-730 * 86_400),
                 ends: count(86_400.0).cast_signed(),
             })
         }
@@ -185,7 +187,9 @@ fn generated_alerts_have_the_thresholds_severities_and_texts_of_their_checks() {
         }
         let expression = alert.split("labels:").next().expect("an expression");
         let words: Vec<&str> = expression.split_whitespace().collect();
-        let at = words.iter().position(|word| matches!(*word, "<" | ">"));
+        let at = words
+            .iter()
+            .position(|word| matches!(*word, "<" | ">" | ">="));
         let at = at.expect("a comparison");
         let threshold: f64 = words[at + 1].parse().expect("a threshold");
         let step = if threshold.fract() > 0.0 {
@@ -196,11 +200,15 @@ fn generated_alerts_have_the_thresholds_severities_and_texts_of_their_checks() {
         let sign = if words[at] == "<" { -1.0 } else { 1.0 };
         let found = |value| find(&metrics(name, value), rule);
         let is_same = |diagnosis: &Diagnosis| diagnosis.severity.name() == severity;
-        let beyond = found(threshold + sign * step).filter(is_same);
+        let (quiet, firing) = match words[at] {
+            ">=" => (threshold - step, threshold),
+            _ => (threshold, threshold + sign * step),
+        };
+        let beyond = found(firing).filter(is_same);
         let beyond = beyond.unwrap_or_else(|| panic!("{name} beyond {threshold}"));
         assert!(
-            !found(threshold).is_some_and(|it| is_same(&it)),
-            "{name} at {threshold}"
+            !found(quiet).is_some_and(|it| is_same(&it)),
+            "{name} at {quiet}"
         );
         let described = alert.replace(
             field("description:"),
@@ -219,4 +227,82 @@ fn generated_alerts_have_the_thresholds_severities_and_texts_of_their_checks() {
         updated,
         "{advice}"
     );
+}
+
+/// What pages an operator for one of doctor's critical conditions.
+enum Paging {
+    Alerts(&'static [&'static str]),
+    /// The reason why Prometheus cannot, or need not.
+    Exempt(&'static str),
+}
+
+const EXPOSED: Paging =
+    Paging::Exempt("a setting that no metric shows, and that startup warns about");
+
+const FENCED: Paging =
+    Paging::Exempt("the metrics do not tell this from a start, so LarderNotReady only warns");
+
+/// One row for each place in `checks` that makes a diagnosis critical.
+#[rustfmt::skip]
+const CRITICAL_CONDITIONS: [(&str, &str, Paging); 15] = [
+    ("background.rs", "the certificate has expired", Paging::Alerts(&["LarderCertificateEnds"])),
+    ("background.rs", "it is about to expire", Paging::Alerts(&["LarderCertificateEnds"])),
+    ("clients.rs", "file descriptors ran out", Paging::Alerts(&["LarderDescriptorsShort"])),
+    ("clients.rs", "they are running out", Paging::Alerts(&["LarderDescriptorsShort"])),
+    ("clients.rs", "connections are running out", Paging::Alerts(&["MemcachedConnectionLimitApproaching"])),
+    ("cluster.rs", "another process has taken the node's name", FENCED),
+    ("cluster.rs", "peers still know another process by its name", FENCED),
+    ("cluster.rs", "a node is unreachable", Paging::Alerts(&["LarderNodeUnreachable"])),
+    ("failures/mod.rs", "most requests fail", Paging::Alerts(&["LarderRequestsFail"])),
+    ("memory.rs", "writes lack memory", Paging::Alerts(&["MemcachedOutOfMemoryErrors"])),
+    ("misses/mod.rs", "the hit ratio has collapsed", Paging::Alerts(&["MemcachedHitRatioFell"])),
+    ("settings.rs", "anonymous clients can write on a public address", EXPOSED),
+    ("settings.rs", "a public address needs no login", EXPOSED),
+    ("settings.rs", "UDP is public", EXPOSED),
+    // Contention and swapping have no alert: the metrics lack the length of each wait and the page faults, which tell
+    // them from a host that is merely busy.
+    ("stalls.rs", "the process is stalled half of the time", Paging::Alerts(&["LarderPaused", "LarderThrottled"])),
+];
+
+/// Adds the name of a file once for each use of `Critical` outside its imports, comments and tests.
+fn find_critical_conditions(root: &Path, path: &Path, found: &mut Vec<String>) {
+    if let Ok(entries) = std::fs::read_dir(path) {
+        for entry in entries {
+            find_critical_conditions(root, &entry.unwrap().path(), found);
+        }
+    } else if !path.ends_with("tests.rs") {
+        let text = std::fs::read_to_string(path).unwrap();
+        let code = text.split("#[test]").next().unwrap().lines();
+        let code = code.filter(|line| !line.trim().starts_with("use ") && !line.contains("// "));
+        let name = path.strip_prefix(root).unwrap().display().to_string();
+        found.extend(
+            code.flat_map(|line| line.matches("Critical"))
+                .map(|_| name.clone()),
+        );
+    }
+}
+
+#[test]
+fn each_critical_condition_has_a_critical_alert_or_an_exemption() {
+    let project = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let checks = project.join("src/diagnosis/checks");
+    let mut found = Vec::new();
+    find_critical_conditions(&checks, &checks, &mut found);
+    found.sort();
+    assert_eq!(found, CRITICAL_CONDITIONS.map(|(file, ..)| file));
+
+    let rules = project.join("packaging/prometheus/larder.rules.yml");
+    let rules = std::fs::read_to_string(rules).unwrap();
+    let alerts = rules.split("- alert: ");
+    let critical = alerts.filter(|alert| alert.contains("severity: critical"));
+    let critical: Vec<_> = critical.filter_map(|alert| alert.lines().next()).collect();
+    for (_, condition, paging) in CRITICAL_CONDITIONS {
+        match paging {
+            Paging::Alerts(names) => {
+                let has_all = names.iter().all(|name| critical.contains(name));
+                assert!(has_all, "{condition}: {names:?} must be critical");
+            }
+            Paging::Exempt(reason) => println!("no alert if {condition}: {reason}"),
+        }
+    }
 }
