@@ -265,10 +265,16 @@ impl ClientConnection {
         self.line()
     }
 
-    fn send_text(&mut self, request: &[u8]) -> ClientResult<()> {
+    /// Fails if the connection cannot carry requests of the text protocol.
+    pub(super) fn expect_text(&self) -> ClientResult<()> {
         if self.binary {
             return Err(ClientError::unsupported(self.text_obstacle));
         }
+        Ok(())
+    }
+
+    fn send_text(&mut self, request: &[u8]) -> ClientResult<()> {
+        self.expect_text()?;
         self.send(request)
     }
 

@@ -4,6 +4,7 @@
 //! `/etc/larder`, shell functions for systemd and the account `larder`, and loopback for the server's address.
 
 mod live_cache;
+mod second_port;
 
 use std::net::SocketAddr;
 use std::path::Path;

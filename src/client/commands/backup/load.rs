@@ -413,6 +413,7 @@ impl ArchiveLoader {
             .iter()
             .map(|server| {
                 let mut connection = context.connect_to(server)?;
+                connection.expect_text()?;
                 Ok(ServerBatch {
                     server: server.clone(),
                     clock: ServerClock::read(&mut connection),

@@ -196,10 +196,14 @@ impl Cache {
         let login = format!("shop {}", self.first().read("shop.password").trim_end());
         let shop = Traffic::start(self.first().address(), &login);
         anonymous.finish();
-        let step = "3. Give the applications their passwords";
-        self.keep_variables(&section(TUTORIAL, step));
-        self.roll_out(step);
-        self.roll_out("4. Require the passwords");
+        for step in [
+            "3. Give the applications their passwords",
+            "4. Require the passwords",
+        ] {
+            self.keep_variables(&section(TUTORIAL, step));
+            self.roll_out(step);
+            self.run(self.first(), "command larder dump > backup");
+        }
         shop.finish();
 
         self.assert_item_and_replication_survived();
