@@ -85,6 +85,15 @@ fn check_storage(config: &Config) -> Result<(), String> {
     if config.snapshot_interval_s != 0 && config.snapshot_file.is_none() {
         return Err("--snapshot-interval: needs a file, --snapshot FILE".to_owned());
     }
+    if config.snapshot_once_s != 0 && config.snapshot_file.is_none() {
+        return Err("--snapshot-once: needs a file, --snapshot FILE".to_owned());
+    }
+    if config.snapshot_once_s != 0 && config.snapshot_interval_s != 0 {
+        return Err(
+            "--snapshot-once: it writes snapshots only at shutdown; remove --snapshot-interval"
+                .to_owned(),
+        );
+    }
     Ok(())
 }
 

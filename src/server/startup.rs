@@ -122,6 +122,9 @@ impl StartingServer {
     /// Starts the threads that serve clients.
     pub fn open(self) -> Result<Server, StartError> {
         let mut server = self.server;
+        if let Some(snapshots) = &server.storage.snapshots {
+            snapshots.before_serving()?;
+        }
         let shared = Arc::clone(&server.shared);
         let control = Arc::clone(&server.control);
         let mailboxes = control.workers.iter().chain(&control.handshakers);

@@ -169,6 +169,14 @@ pub(super) const MEMORY: &[Setting] = &[
         ..integer!("SECONDS", snapshot_interval_s, 0..=31_536_000)
     },
     Setting {
+        name: "snapshot-once",
+        help: "Use the snapshot only to bridge a clean restart that takes at most this long, such as 1h, so that a \
+               crash cannot bring back deleted items. larderd then writes a snapshot only at shutdown, ignores an \
+               older one, and empties the file before it serves clients. A snapshot from before you set this option \
+               counts as clean. 0 disables this.",
+        ..integer!("SECONDS", snapshot_once_s, 0..=31_536_000)
+    },
+    Setting {
         name: "snapshot-rate",
         extended: Some("snapshot_rate"),
         help: "Maximum rate of a background snapshot, in uncompressed megabytes per second. 0 removes the limit.",
@@ -300,8 +308,8 @@ pub(super) const EVICTION: &[Setting] = &[
     Setting {
         name: "temporary-ttl",
         extended: Some("temporary_ttl"),
-        help: "Keep items with a TTL up to this value in a separate queue, and never evict them. Disabled by default. \
-               Has no effect with the eviction policy `volatile-ttl`.",
+        help: "Keep items with a TTL up to this value in a separate queue, where they normally stay until they \
+               expire. They are evicted only if nothing else can make room. Disabled by default. Has no effect with the eviction policy `volatile-ttl`.",
         reload: true,
         stat: stat_or("temporary_ttl", "61"),
         ..field! { "SECONDS", store.lru.temporary_ttl_s,

@@ -1,5 +1,6 @@
 //! Snapshots: writing, restoring, errors, and commands that request them.
 
+mod once;
 mod preserved;
 
 use std::io::{Read, Write};
@@ -336,6 +337,10 @@ fn a_snapshot_is_compressed_with_and_without_encryption() {
 /// Starts a server whose snapshot is on a disk of 1 MiB, which only that server sees. The script `prepare` runs there
 /// first. Returns `None`, and reports the test as skipped, if mounts are not permitted.
 fn start_on_small_disk(setup: &Setup, prepare: &str) -> Option<Server> {
+    start_on_small_disk_with(setup, prepare, &[])
+}
+
+fn start_on_small_disk_with(setup: &Setup, prepare: &str, flags: &[&str]) -> Option<Server> {
     let directory = path_text(setup.folder.path());
     let mount = format!("mount -t tmpfs -o size=1m larder {directory}");
     let mut probe = std::process::Command::new("unshare");
@@ -348,7 +353,7 @@ fn start_on_small_disk(setup: &Setup, prepare: &str) -> Option<Server> {
     let script = format!("set -- unshare -m sh -c '{prepare}; exec \"$@\"' sh \"$@\"");
     Some(Server::start_after(
         &script,
-        &setup.flags(&["-o", "drop_privileges"]),
+        &setup.flags(&[&["-o", "drop_privileges"], flags].concat()),
     ))
 }
 
