@@ -12,7 +12,7 @@ from network import GATEWAY
 from support import SCRATCH, SOURCE, Failure, run, wait_for
 
 SERVER = "https://127.0.0.1:6443"
-CONTROLLERS = "deployment,disruption,endpointslice,garbagecollector,podgc,replicaset,statefulset"
+CONTROLLERS = "deployment,disruption,endpointslice,garbagecollector,podgc,pvc-protection,replicaset,statefulset"
 
 
 class ControlPlane:
@@ -39,6 +39,7 @@ class ControlPlane:
         self.services = Mirror(self, "/api/v1/services")
         self.config_maps = Mirror(self, "/api/v1/configmaps")
         self.secrets = Mirror(self, "/api/v1/secrets")
+        self.claims = Mirror(self, "/api/v1/persistentvolumeclaims")
         self.deployments = Mirror(self, "/apis/apps/v1/deployments")
         self.stateful_sets = Mirror(self, "/apis/apps/v1/statefulsets")
         self.endpoint_slices = Mirror(self, "/apis/discovery.k8s.io/v1/endpointslices")

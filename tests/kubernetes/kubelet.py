@@ -159,9 +159,11 @@ class Pod:
         for volume in self.spec.get("volumes", []):
             directory = self.directory / "volumes" / volume["name"]
             if not directory.exists():
-                directory.mkdir(parents=True)
+                if claim := volume.get("persistentVolumeClaim"):
+                    self._attach(claim["claimName"], directory)
+                directory.mkdir(parents=True, exist_ok=True)
                 os.chown(directory, 0, group)
-                directory.chmod(0o2777 if "emptyDir" in volume else 0o2755)
+                directory.chmod(0o2777 if {"emptyDir", "persistentVolumeClaim"} & volume.keys() else 0o2755)
             files, mode = self._files(volume)
             if "configMap" in volume:
                 for path in directory.iterdir():
@@ -174,6 +176,16 @@ class Pod:
                     staged.write_bytes(content)
                     staged.chmod(mode)
                     staged.replace(path)
+
+    def _attach(self, name, path):
+        """A directory stands in for the volume of a claim. As with fsGroup, its files become writable for the group."""
+        claim = wait_for(f"the claim {name}", lambda: self.control_plane.claims.get(self.namespace, name))
+        volume = SCRATCH / "claims" / claim["metadata"]["uid"]
+        volume.mkdir(parents=True, exist_ok=True)
+        for file in volume.iterdir():
+            file.chmod(file.stat().st_mode | 0o660)
+        path.parent.mkdir(exist_ok=True)
+        path.symlink_to(volume)
 
     def _files(self, volume):
         """Returns the contents of a volume's files by name, and their mode."""

@@ -35,8 +35,8 @@ def resize(release, topology):
         check(client.stdout.readline(), "the application could not store its keys")
         status = _run(release, 5, kill_at="the new node list is published")
         check(status == -signal.SIGKILL, f"resize.sh exited with {status} before its interruption")
-        _resize(release, 5)
-        _resize(release, 2)
+        resize_to(release, 5)
+        resize_to(release, 2)
         output, _ = client.communicate()
     check(client.returncode == 0, "the application has failed")
     report = json.loads(output)
@@ -49,15 +49,15 @@ def resize_empty(release):
     """An empty cluster has nothing to migrate. A plain upgrade must still change the list afterwards."""
     release.install(SHARDED)
     check(_run(release, 4, "--no-such-option") != 0, "resize.sh accepted an unknown option")
-    _resize(release, 4)
-    _resize(release, 2)
-    _resize(release, 2)
+    resize_to(release, 4)
+    resize_to(release, 2)
+    resize_to(release, 2)
     release.upgrade("replicaCount=3")
     release.wait_for_rollout()
     wait_for_list(release, 3)
 
 
-def _resize(release, count):
+def resize_to(release, count):
     check(_run(release, count) == 0, "resize.sh has failed")
     values = json.loads(release.helm("get", "values", "cache", "--all", "--output=json"))
     check(values["replicaCount"] == count and not values["listedCount"], f"Helm has the values {values}")

@@ -5,6 +5,7 @@ from functools import partial
 import discovery
 import hosts
 import lifecycle
+import persistence
 import resize
 import sidecar
 import tls
@@ -24,6 +25,10 @@ SCENARIOS = {
     "pair-single-pause": partial(lifecycle.single_pause, topology=PAIR, policy="OrderedReady"),
     "pair-drain-during-update": lifecycle.drain_during_update,
     "cluster-scale-up": lifecycle.scale_up,
+    "persistence-resize": persistence.resize_and_back,
+    "persistence-update": partial(persistence.update, flash_mib=0),
+    "persistence-update-flash": partial(persistence.update, flash_mib=192),
+    "persistence-add-volumes": persistence.add_volumes,
     "sharded-resize": partial(resize.resize, topology=SHARDED),
     "sharded-resize-empty": resize.resize_empty,
     "cluster-spread-hosts": partial(hosts.spreading, across="hosts", zones="aaa"),

@@ -343,6 +343,8 @@ fn the_containers_of_the_chart_hold_the_budget() {
     let Some(container) = Container::with_mib(128) else {
         return;
     };
+    let snapshot = format!("--snapshot={}", container.path("snapshot"));
+    let flash = format!("--ext-path={}:1g", container.path("flash"));
     for limit in [64, 1024, 2048, 4096, 16_384] {
         for (value, flags) in [
             ("connLimit=100", &[][..]),
@@ -352,6 +354,10 @@ fn the_containers_of_the_chart_hold_the_budget() {
                 &["--copies=a=dalli", "--copies=b=dalli", "--copies=c=dalli"],
             ),
             ("replication.rules={s:=dalli}", &["--copies", "s:=dalli"]),
+            (
+                "persistence.size=99Gi,persistence.flashSize=1Gi,connLimit=12000",
+                &["-c12000", &snapshot, &flash],
+            ),
         ] {
             let all = manifests(&[&format!("memoryLimit={limit}"), value]);
             let (_, nodes) = all.split_once("\nkind: StatefulSet\n").expect("nodes");

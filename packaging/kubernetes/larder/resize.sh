@@ -126,6 +126,12 @@ step=$(in_state 'touch step && cat step')
 if [[ $step ]]; then
     migrate "${step% *}" "${step#* }"
 fi
+if [[ $manifest = *volumeClaimTemplates:* ]]; then
+    # Kubernetes keeps the volume of a removed pod if its number returns before it has stopped. Its items are stale.
+    for ((number = pods; number < wanted; number++)); do
+        kubectl delete persistentvolumeclaim "items-$name-$number" --ignore-not-found
+    done
+fi
 if ((listed != wanted)); then
     scale $((wanted > listed ? wanted : listed)) "$listed"
     # An update in progress would replace pods during the migration.

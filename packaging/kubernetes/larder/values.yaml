@@ -58,6 +58,20 @@ cpu: "1"
 # Requests and limits of each node. They replace those that the chart derives from memoryLimit, connLimit and cpu.
 resources: {}
 
+# Keeps the items of a sharded cluster through updates and drains. Writes and deletes that miss a pod while it is away
+# leave stale values, so this is for values that never change. The chart rejects it together with replication.
+persistence:
+  # Gives each node a persistent volume of this size, such as 20Gi. It needs a tenth more than memoryLimit and flashSize
+  # together. Values that compress well can need three times memoryLimit. Kubernetes cannot change size and storageClass
+  # in an existing release, so follow the steps in docs/kubernetes.md.
+  size: ""
+  # Default: that of the Kubernetes cluster.
+  storageClass: ""
+  # Puts a flash tier of this size on the volume, such as 100Gi.
+  flashSize: ""
+  # A pod that has been away for longer starts empty.
+  maxAge: 1h
+
 # Replication, so that sessions survive the loss of a pod. Each rule is PREFIX=CLIENT: the keys to replicate, including the
 # client's namespace, and the client library. Clients must use the node names that Helm prints, or auto discovery.
 replication:

@@ -19,6 +19,7 @@ use crate::support::{Client, path_text, text_file};
 #[path = "../../../packaging/generate.rs"]
 mod generate;
 mod pair;
+mod persistence;
 mod toolchain;
 mod updates;
 

@@ -67,6 +67,27 @@ seccompProfile:
 {{- if or .Values.pair (include "larder.hasRules" .) }}true{{ end }}
 {{- end }}
 
+{{/* Fails if the values of persistence cannot work. */}}
+{{- define "larder.checkPersistence" -}}
+{{- $persistence := .Values.persistence | default dict }}
+{{- if $persistence.size }}
+{{- if include "larder.replicates" . }}
+{{- fail "persistence.size cannot be combined with pair or replication.rules, which already keep the items of a replaced pod" }}
+{{- end }}
+{{- $flash := include "larder.number" ($persistence.flashSize | default 0) | int64 }}
+{{- if and $persistence.flashSize (lt $flash 128) }}
+{{- fail "persistence.flashSize must be at least 128Mi" }}
+{{- end }}
+{{- /* A tenth is for the file system. */}}
+{{- $needed := div (mul 11 (add (include "larder.number" .Values.memoryLimit) $flash)) 10 }}
+{{- if lt (include "larder.number" $persistence.size | int64) $needed }}
+{{- fail (printf "persistence.size=%s is too small: memoryLimit and persistence.flashSize need at least %dMi. To enlarge the volumes of an existing release, see docs/kubernetes.md" $persistence.size $needed) }}
+{{- end }}
+{{- else if $persistence.flashSize }}
+{{- fail "persistence.flashSize needs a volume: set persistence.size" }}
+{{- end }}
+{{- end }}
+
 {{/* The pause between two pods, in seconds. Not with `default`, which replaces 0, too. */}}
 {{- define "larder.pause" -}}
 {{ kindIs "invalid" .Values.minReadySeconds | ternary 90 .Values.minReadySeconds | int }}

@@ -3,6 +3,8 @@
 {{- $domain := include "larder.domain" . }}
 {{- $replicates := include "larder.replicates" . }}
 {{- $isPair := .Values.pair | default false }}
+{{- $persistence := .Values.persistence | default dict }}
+{{- include "larder.checkPersistence" . }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -174,6 +176,25 @@ spec:
   selector:
     matchLabels:
       {{- $labels | nindent 6 }}
+  {{- with $persistence.size }}
+  # A node that is added again later must not bring back the items that it had.
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Delete
+    whenScaled: Delete
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: items
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ . }}
+  {{- end }}
   template:
     {{- $template | replace "@TEMPLATE_HASH@" $hash }}
 
@@ -189,6 +210,7 @@ spec:
 {{- $isPair := .Values.pair | default false }}
 {{- $pause := include "larder.pause" . }}
 {{- $stopDelay := ternary 30 60 $isPair }}
+{{- $persistence := .Values.persistence | default dict }}
     metadata:
       {{- $annotations := dict "prometheus.io/scrape" "true" "prometheus.io/port" "9150" }}
       {{- include "larder.podMetadata" (dict "Values" .Values "labels" $labels "annotations" $annotations) | nindent 6 }}
@@ -199,6 +221,9 @@ spec:
       {{- if or $isPair $replicates }}
       # The preStop hook, up to ten minutes for replication to catch up, and the default of 30 for the rest.
       terminationGracePeriodSeconds: {{ add $pause $stopDelay 630 }}
+      {{- else if $persistence.size }}
+      # Enough to save the whole limit at 10 MiB per second. The liveness probe succeeds while the next pod loads it.
+      terminationGracePeriodSeconds: {{ add 60 (div $memoryLimit 10) }}
       {{- end }}
       {{- include "larder.podSettings" . | nindent 6 }}
       affinity:
@@ -250,6 +275,13 @@ spec:
             {{- end }}
             {{- end }}
             {{- end }}
+            {{- if $persistence.size }}
+            - "--snapshot=/var/cache/larder/snapshot"
+            - "--snapshot-once={{ kindIs "float64" $persistence.maxAge | ternary (int64 $persistence.maxAge) $persistence.maxAge | default "1h" }}"
+            {{- end }}
+            {{- with $persistence.flashSize }}
+            - "--ext-path=/var/cache/larder/flash:{{ include "larder.number" . }}m"
+            {{- end }}
             {{- range $replication.rules }}
             - {{ printf "--copies=%s" . | quote }}
             {{- end }}
@@ -276,6 +308,13 @@ spec:
           {{- $allowance = add $allowance 32 (div $memoryLimit 25) }}
           {{- end }}
           {{- $memory := add $memoryLimit (max $budget $allowance) }}
+          {{- if $persistence.size }}
+          {{- /* Page cache that the kernel cannot drop, because the snapshot has yet to be synced. */}}
+          {{- $memory = add $memory 16 }}
+          {{- end }}
+          {{- if $persistence.flashSize }}
+          {{- $memory = add $memory 11 (mul 4 (max 2 (min 16 (div (add $memoryLimit 127) 128)))) }}
+          {{- end }}
           resources:
             {{- with .Values.resources }}
             {{- toYaml . | nindent 12 }}
@@ -335,6 +374,10 @@ spec:
           volumeMounts:
             - name: state
               mountPath: /var/lib/larder
+            {{- if $persistence.size }}
+            - name: items
+              mountPath: /var/cache/larder
+            {{- end }}
             {{- if not $isPair }}
             # Not with subPath, which would never be updated.
             - name: nodes
