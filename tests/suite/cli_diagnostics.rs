@@ -223,6 +223,7 @@ fn size_sums_up_servers_and_names_the_prefixes_with_the_most_memory() {
         text.contains("four times") && text.contains("384 MiB"),
         "{text}"
     );
+    assert!(text.contains("Unreliable in the first hours"), "{text}");
     let prefixes = larder_json(&addresses[0], &["size", "--by-prefix"]);
     let names = |at: usize| prefixes["prefixes"][at]["prefix"].clone();
     assert_eq!(

@@ -36,6 +36,19 @@ fn storage_commands_check_their_conditions() {
 }
 
 #[test]
+fn a_flush_can_be_delayed_by_more_than_30_days() {
+    for selection in ["--yes", "--prefix=k"] {
+        let server = Server::start(&[]);
+        let address = server.address().to_string();
+        let mut client = server.connect();
+        client.ask("ms k 1\r\nv\r\n", "HD\r\n");
+        larder_ok(&address, &["flush", "--delay=31d", selection]);
+        client.ask("debugtime +2600000\r\nmg k\r\n", "OK\r\nHD\r\n");
+        client.ask("debugtime +86400\r\nmg k\r\n", "OK\r\nEN\r\n");
+    }
+}
+
+#[test]
 fn counters_are_incremented_and_decremented() {
     needs!("memcached");
     for server in servers(&[]) {

@@ -39,6 +39,30 @@ fn store(client: &mut Client) {
     client.sync();
 }
 
+#[test]
+fn the_memory_of_a_ttl_is_that_of_its_compressed_items() {
+    let server = Server::start(&MEMORY);
+    let mut client = server.connect();
+    let noise = incompressible(30_000);
+    for number in 0..FILLER_COUNT {
+        client.ask(format!("ms noise:{number} 30000\r\n{noise}\r\n"), "HD\r\n");
+    }
+    // Without compression, these would be a fifth of the bytes.
+    let text = "abc".repeat(10_000);
+    for number in 0..FILLER_COUNT / 4 {
+        client.ask(
+            format!("ms text:{number} 30000 T500\r\n{text}\r\n"),
+            "HD\r\n",
+        );
+    }
+    let mut percent = |name| -> f64 {
+        let text = client.find_stat("stats ttl", name).expect("a share");
+        text.parse().expect("a number")
+    };
+    assert!(percent("below_10m:items_percent") > 10.0);
+    assert!(wait_until(|| percent("below_10m:bytes_percent") < 5.0));
+}
+
 fn check(client: &mut Client) {
     client.ask_all((0..PAGE_COUNT).map(|number| {
         let page = page(number);

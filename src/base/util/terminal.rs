@@ -1,7 +1,7 @@
 //! Terminal support: unblocks signals so that Ctrl-C works, and reads passwords without echo.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 
 use nix::sys::signal::SigSet;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
@@ -34,12 +34,18 @@ pub fn ask_password(prompt: &str) -> io::Result<Zeroizing<Vec<u8>>> {
     password
 }
 
-/// Reads one line and strips its terminator.
+/// Reads one line and strips its terminator. It uses no buffer, which would keep a copy of a password.
+#[expect(clippy::unbuffered_bytes, reason = "a line is short")]
 pub fn read_line(input: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
     // Allocate the full size up front: reallocation would leave copies of the password in freed memory.
     let mut line = Zeroizing::new(Vec::with_capacity(LINE_SIZE_MAX));
-    BufReader::new(input.take(LINE_SIZE_MAX as u64)).read_until(b'\n', &mut line)?;
-    while matches!(line.last(), Some(b'\n' | b'\r')) {
+    for byte in input.bytes().take(LINE_SIZE_MAX) {
+        match byte? {
+            b'\n' => break,
+            byte => line.push(byte),
+        }
+    }
+    while line.last() == Some(&b'\r') {
         line.pop();
     }
     Ok(line)

@@ -167,12 +167,17 @@ fn ttl(text: &str) -> Result<i64, String> {
         }
         return Ok(number);
     }
-    let ttl_s = i64::from(whole_seconds(text)?);
-    Ok(if ttl_s > RELATIVE_EXPIRY_MAX_S {
-        ttl_s.saturating_add_unsigned(unix_now())
+    Ok(exptime(whole_seconds(text)?))
+}
+
+/// A duration as the protocol needs it: above 30 days, it becomes a Unix time.
+fn exptime(duration_s: u32) -> i64 {
+    let duration_s = i64::from(duration_s);
+    if duration_s > RELATIVE_EXPIRY_MAX_S {
+        duration_s.saturating_add_unsigned(unix_now())
     } else {
-        ttl_s
-    })
+        duration_s
+    }
 }
 
 /// Runs `request` for each key, on the server that owns the key. Missing keys are reported together at the end.
@@ -316,9 +321,10 @@ pub(crate) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
     let mut delay_s = options.delay;
     let mut listed = 0;
     context.each_of(&nodes, |_, connection| {
+        let exptime = u32::try_from(exptime(delay_s)).unwrap_or(u32::MAX);
         match prefix {
-            None => connection.flush(delay_s)?,
-            Some(prefix) => connection.flush_prefix(prefix.as_bytes(), delay_s)?,
+            None => connection.flush(exptime)?,
+            Some(prefix) => connection.flush_prefix(prefix.as_bytes(), exptime)?,
         }
         // Count the nodes in the server's node list. memcached and pairs have none, which counts as zero nodes.
         listed = node_lists::served(connection).map_or(0, |list| list.nodes().len());

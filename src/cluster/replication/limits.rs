@@ -4,7 +4,8 @@
 //!
 //! All links share one budget, which holds the full dirty sets for one absent peer even if all keys have the maximum
 //! size. That is one set for a pair. With `--copies`, it is one for each rule as the replica node, and one as the
-//! primary. Keys of 40 bytes need two thirds of that. The histories of delivered deletions use what the dirty sets leave.
+//! primary. Keys of 40 bytes need two thirds of that. The histories of delivered deletions use what the dirty sets
+//! leave.
 
 use std::time::Duration;
 

@@ -418,6 +418,15 @@ fn an_address_open_to_other_hosts_without_a_login_is_warned_of_once() {
 }
 
 #[test]
+fn a_comment_can_follow_a_switch_directly_but_not_a_value() {
+    let text = "-M# -m 1\n-m 96 -vv#-m 1\n-s /run/a#b\n-vD#\n";
+    let config = load_file(text, "", &[]).unwrap().config;
+    assert!(!config.store.evict);
+    assert_eq!(config.store.memory_limit, 96 << 20);
+    assert_eq!(config.unix_socket, Some("/run/a#b".into()));
+}
+
+#[test]
 fn the_file_accepts_debians_format_and_long_names() {
     let text = "\
 # memcached default config file

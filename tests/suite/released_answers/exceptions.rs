@@ -48,6 +48,15 @@ pub(super) const CHANGES: &[Change] = &[
     changed_after("0.6.0", "one-prefix: * | .prefixes[shop:*].*"),
     changed_after("0.6.0", "one-prefix: stats * | prefix[shop%3A%2A].*"),
     changed_after("0.6.0", "one-prefix: stats * | prefix:*:prefix"),
+    // The shares of the memory went by the uncompressed sizes, and left out the padding.
+    changed_after("0.4.0", "mixed: *ttl | *bytes_percent"),
+    changed_after("0.5.0", "mixed: *ttl | *bytes_percent"),
+    changed_after("0.6.0", "mixed: *ttl | *bytes_percent"),
+    changed_after("0.7.0", "mixed: *ttl | *bytes_percent"),
+    changed_after("0.8.0", "mixed: *ttl | *bytes_percent"),
+    changed_after("0.9.0", "mixed: *ttl | *bytes_percent"),
+    changed_after("0.10.0", "mixed: *ttl | *bytes_percent"),
+    changed_after("0.11.0", "mixed: *ttl | *bytes_percent"),
 ];
 
 #[derive(Debug)]

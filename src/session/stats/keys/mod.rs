@@ -66,7 +66,7 @@ pub(crate) fn ttl(shared: &Shared, now: Now, out: &mut StatsWriter<'_>) {
     store.sample(now.uptime_s, ITEM_SAMPLE_COUNT, now, &mut |item| {
         let band = TtlBucket::of(item.expiry.ttl_s(now)) as usize;
         items[band] += 1;
-        bytes[band] += u64::from(item.size);
+        bytes[band] += u64::from(item.memory_size);
     });
     out.add("sampled_one_in", ttl.one_in);
     out.add("sampled_items", items.iter().sum::<u64>());
