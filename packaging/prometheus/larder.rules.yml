@@ -249,7 +249,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject a certificate once it or an intermediate in its file has expired. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
+          description: "Clients reject a certificate once it or an intermediate in its file has expired. Replace the certificate file, or remove an intermediate that clients do not need, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderCertificateEnds
         expr: |
@@ -262,7 +262,7 @@ groups:
           rule: certificate
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
-          description: "Clients reject a certificate once it or an intermediate in its file has expired. Replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
+          description: "Clients reject a certificate once it or an intermediate in its file has expired. Replace the certificate file, or remove an intermediate that clients do not need, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderCertificateNotTaken
         expr: increase(larder_tls_refresh_failures_total[1h]) > 0

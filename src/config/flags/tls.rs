@@ -34,9 +34,10 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-auto-reload",
-        help: "Load the files of --ssl-chain-cert, --ssl-key and --ssl-ca-cert within seconds of any change, if they \
-               are complete and valid. Set this if a program such as cert-manager renews them. Without it, changed \
-               files wait for a reload until the certificate is about to expire.",
+        help: "Load the files of --ssl-chain-cert, --ssl-key and --ssl-ca-cert within seconds of any change, if the \
+               key matches and the certificate is within its dates. Set this if a program such as cert-manager renews \
+               them. Without it, changed files wait for a reload, unless the certificate is about to expire or \
+               --replication-ca no longer verifies it.",
         ..switch!(tls.auto_reload)
     },
     Setting {

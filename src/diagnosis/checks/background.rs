@@ -28,7 +28,7 @@ impl CertificateValidity {
 
 fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnoses<'_>) {
     let meaning = "clients reject a certificate once it or an intermediate in its file has expired";
-    let fix = "replace the certificate file, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container";
+    let fix = "replace the certificate file, or remove an intermediate that clients do not need, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container";
     let left_s = certificate.ends.abs_diff(now_unix_s);
     let left = duration_words(left_s);
     if certificate.ends <= now_unix_s {
