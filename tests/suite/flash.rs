@@ -238,6 +238,28 @@ fn values_on_flash_outlive_a_clean_stop_and_no_crash() {
 }
 
 #[test]
+fn values_on_flash_outlive_a_snapshot_that_does_not_fit() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let flags = format!("--snapshot FOLDER/snapshot --compress=off -o {FLAGS} -m");
+    let flags = flags.replace("FOLDER", path_text(folder.path()));
+    let start = |limit| Server::start(&flags.split(' ').chain([limit]).collect::<Vec<_>>());
+    let mut server = start("64");
+    let mut client = server.connect();
+    fill(&mut client);
+    // These are newer, and too small for flash.
+    let small = "s".repeat(300);
+    let request = |number| format!("set {number} 0 0 300\r\n{small}\r\n");
+    client.ask_all((0..60_000).map(|number| (request(number), "STORED\r\n".to_owned())));
+    server.signal(Signal::TERM);
+    assert!(server.await_exit().success(), "{}", server.log());
+
+    let server = start("16");
+    let mut client = server.connect();
+    assert!((20_000..60_000).contains(&client.stat("curr_items")));
+    expect_all(&mut client);
+}
+
+#[test]
 fn restarts_drop_no_values_while_memory_is_free() {
     larder_test_support::long_running!();
     const COUNT: u64 = 1_000;

@@ -15,7 +15,7 @@ use super::super::item::ItemHeader;
 use super::super::shard::Shard;
 use super::WRITES_PER_S_MAX;
 use super::format::{Block, ItemFlags, RecordKind, SnapshotError, SnapshotHeader, Trailer};
-use super::overflow::{Overflow, Recency, RecentItems};
+use super::overflow::{Cutoff, Overflow, RecentItems};
 use crate::GraceConfig;
 use crate::flush::prefixes::PrefixSet;
 use crate::index::scan::ScanCursor;
@@ -170,7 +170,7 @@ pub struct Restorer<'s> {
     recent: RecentItems,
     /// Items less recent than this are skipped because the snapshot does not fit. Read from the shared state once per
     /// batch.
-    cutoff: Option<Recency>,
+    cutoff: Option<Cutoff>,
 }
 
 impl<'s> Restorer<'s> {
@@ -281,7 +281,7 @@ impl<'s> Restorer<'s> {
     fn admit(&mut self, head: &SnapshotHeader, key: &HashedKey<'_>, now: Now) -> bool {
         if let Some(cutoff) = self.cutoff {
             let shard = self.store.slot(key.hash).lock(now);
-            if shard.recency_of(head, self.shift.idle_s(head)) < cutoff {
+            if cutoff.drops(shard.recency_of(head, self.shift.idle_s(head))) {
                 self.restored.items += 1;
                 self.restored.evicted += 1;
                 return false;
