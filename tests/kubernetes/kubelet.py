@@ -164,6 +164,8 @@ class Pod:
                 directory.mkdir(parents=True, exist_ok=True)
                 os.chown(directory, 0, group)
                 directory.chmod(0o2777 if {"emptyDir", "persistentVolumeClaim"} & volume.keys() else 0o2755)
+            elif self._has_lost_source(volume):
+                continue
             files, mode = self._files(volume)
             if "configMap" in volume:
                 for path in directory.iterdir():
@@ -198,6 +200,11 @@ class Pod:
             data = self._data(self.control_plane.secrets, source["secretName"])
             return {name: base64.b64decode(text) for name, text in data.items()}, source["defaultMode"]
         return {}, None
+
+    def _has_lost_source(self, volume):
+        """A running pod keeps the files of a required ConfigMap that has been deleted, as by `helm uninstall`."""
+        source = volume.get("configMap")
+        return source and not source.get("optional") and not self.control_plane.config_maps.get(self.namespace, source["name"])
 
     def _data(self, mirror, name):
         return wait_for(f"the volume source {name}", lambda: mirror.get(self.namespace, name))["data"]

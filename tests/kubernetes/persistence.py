@@ -57,16 +57,16 @@ def resize_and_back(release):
 
 def add_volumes(release):
     """Follows the guide's steps for an existing release: once to add the volumes, and once to enlarge them."""
-    def replace_stateful_set(*values):
-        release.kubectl("delete", "statefulset", NAME, "--cascade=orphan")
+    def replace_stateful_set(cascade, *values):
+        release.kubectl("delete", "statefulset", NAME, f"--cascade={cascade}")
         release.upgrade(*values)
 
     release.install(NO_PAUSE)
     client = Client(release)
-    client.await_replacement(lambda: replace_stateful_set(VOLUME))
+    client.await_replacement(lambda: replace_stateful_set("background", VOLUME))
     stored = client.do("store", 600)
     claims = _claims(release)
-    client.keeps_items(stored, 600, lambda: replace_stateful_set("persistence.size=2Gi", "memoryLimit=128"))
+    client.keeps_items(stored, 600, lambda: replace_stateful_set("orphan", "persistence.size=2Gi", "memoryLimit=128"))
     check(len(claims) == 3 and _claims(release) == claims, "the claims have changed")
 
 
