@@ -363,8 +363,7 @@ impl Shard {
     fn release_spare_page(&mut self, now: Now) -> EvacuationStep {
         let has_begun = self.mover.is_evacuating()
             || self.items.chunk_class_ids().any(|chunk_class| {
-                let capacity = self.items.slabs.chunk_class(chunk_class).capacity;
-                self.items.slabs.free_chunks(chunk_class) >= u64::from(capacity)
+                self.items.has_free_pages(chunk_class, 1)
                     && self.try_evacuate_emptiest(chunk_class, PageTarget::Pool)
             });
         if !has_begun {
