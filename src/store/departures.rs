@@ -85,7 +85,7 @@ impl Shard {
     pub(super) fn record_invalid_item(&mut self, hash: KeyHash, found: &FoundItem) {
         let cause = if self.is_flushed_by_flush_all(&found.header) {
             MissCause::FlushAll
-        } else if self.is_flushed(self.items.memory.at(found.handle)) {
+        } else if self.is_flushed(self.items.chunk(found.handle)) {
             MissCause::FlushPrefix
         } else {
             MissCause::Expired
@@ -134,7 +134,7 @@ impl Shard {
 
 impl Items {
     fn departures_share(&self, count: usize) -> usize {
-        (count / usize::from(self.common.shard_count)).max(SHARD_COUNT_MIN)
+        (count / usize::from(self.common().shard_count)).max(SHARD_COUNT_MIN)
     }
 }
 

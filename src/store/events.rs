@@ -44,7 +44,7 @@ impl Store {
 impl Shard {
     /// Buffers an event. Calls `event` to build it only if events are being recorded and the buffer has room.
     pub(super) fn record(&mut self, event: impl FnOnce(&Self) -> StoreEvent) {
-        if !self.items.common.record.load(Ordering::Relaxed) {
+        if !self.items.common().record.load(Ordering::Relaxed) {
             return;
         }
         if self.events.buffered.len() < EVENT_COUNT_MAX {

@@ -85,7 +85,7 @@ impl ShardSlot {
         Self {
             marks: AtomicU8::new(ALL_MARKS),
             due_s: [const { AtomicU32::new(Uptime::MAX.seconds()) }; JOB_COUNT],
-            root: shard.items.index.root(),
+            root: shard.items.index().root(),
             shard: Mutex::new(shard),
             #[cfg(test)]
             visits: AtomicU32::new(0),

@@ -119,7 +119,7 @@ impl Store {
             let shard = slot.inspect_with_sums();
             shard.add_totals(&mut totals);
             totals.free_pages += shard.mover.held_page_count() as u64;
-            buckets += u64::from(shard.items.index.buckets());
+            buckets += u64::from(shard.items.index().buckets());
         }
         let pool = self.common.pool.state();
         totals.page_size = self.common.pool.page_size();
@@ -229,11 +229,11 @@ impl Shard {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
     ) -> Option<usize> {
-        let class = (1..=self.items.common.classes.max()).find(|class| classes == 1 << class)?;
+        let class = (1..=self.items.classes().max()).find(|class| classes == 1 << class)?;
         let candidates = (1..=class)
             .filter(|host| *host == class || self.compression.census().may_host(*host, class))
-            .flat_map(|host| self.items.common.classes.chunk_classes_of(host))
-            .map(|id| &self.items.queues[id]);
+            .flat_map(|host| self.items.classes().chunk_classes_of(host))
+            .map(|id| self.items.queues(id));
         let count: usize = candidates
             .clone()
             .map(|queues| queues.total() as usize)
@@ -244,7 +244,7 @@ impl Shard {
         for mut handle in candidates.flat_map(|queues| Queue::ALL.map(|queue| queues.head(queue))) {
             while !handle.is_none() {
                 self.dump_item(handle, classes, now, visit);
-                handle = ItemHeader::read(self.items.memory.at(handle)).next;
+                handle = self.items.header(handle).next;
             }
         }
         Some(count)
@@ -258,12 +258,11 @@ impl Shard {
         now: Now,
         visit: &mut dyn FnMut(&ItemInfo<'_>, ItemStamp),
     ) {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let header = ItemHeader::read(chunk);
         let class = self
             .items
-            .common
-            .classes
+            .classes()
             .class_of(self.items.logical_size(&header, chunk));
         if classes & (1 << class) != 0
             && !self.is_dead(&header, chunk, now)
@@ -276,11 +275,11 @@ impl Shard {
     /// Whether any of these slab classes has an item. Bit n is class n.
     fn has_items_in(&self, classes: u64) -> bool {
         let mut wanted =
-            (1..=self.items.common.classes.max()).filter(|class| classes & (1 << class) != 0);
+            (1..=self.items.classes().max()).filter(|class| classes & (1 << class) != 0);
         wanted.any(|class| {
-            let chunk_classes = self.items.common.classes.chunk_classes_of(class);
+            let chunk_classes = self.items.classes().chunk_classes_of(class);
             let in_chunks: u64 = chunk_classes
-                .map(|id| u64::from(self.items.queues[id].total()))
+                .map(|id| u64::from(self.items.queues(id).total()))
                 .sum();
             in_chunks > self.compression.census().hosted(class).items()
                 || self.compression.census().owned(class).items() > 0
@@ -296,7 +295,7 @@ impl Shard {
 
     fn item_count(&self) -> u64 {
         let (flushed_items, _) = self.flushes.unfreed_items();
-        self.items.index.len() as u64 - flushed_items
+        self.items.index().len() as u64 - flushed_items
     }
 
     fn add_totals(&self, totals: &mut StoreTotals) {
@@ -306,7 +305,7 @@ impl Shard {
         totals.compressed_items += self.compression.item_count();
         totals.compression_saves += self.compression.saved_bytes();
         totals.index_bytes +=
-            u64::from(self.items.index.pages()) * self.items.memory.arena().page_size() as u64;
+            u64::from(self.items.index().pages()) * self.items.memory().arena().page_size() as u64;
         totals.counters.add(&self.counter_sums);
         totals.counters.mem_requested -= flushed_bytes;
     }
@@ -314,32 +313,32 @@ impl Shard {
     /// Adds this shard's stats to `classes`. Compressed items contribute only their age here.
     fn add_class_stats(&self, classes: &mut [ClassStats], now: Now) {
         let mut tail_ages = [TailAges::default(); SLAB_CLASS_COUNT_MAX];
-        let chunk_classes = self.items.common.classes.chunk_classes();
+        let chunk_classes = self.items.classes().chunk_classes();
         for (number, (chunk_class, stats)) in chunk_classes
             .ids()
             .zip(chunk_classes.iter().zip(self.stats.iter()))
         {
             let class = &mut classes[usize::from(chunk_class.class)];
-            let pages = self.items.slabs.chunk_class(number);
-            let queues = &self.items.queues[number];
+            let pages = self.items.pages_of(number);
+            let queues = self.items.queues(number);
             let chunk_size = chunk_class.chunk_size as u64;
-            let page_size = self.items.memory.arena().page_size() as u64;
-            let free_bytes = self.items.slabs.free_chunks(number) * chunk_size;
+            let page_size = self.items.memory().arena().page_size() as u64;
+            let free_bytes = self.items.slabs().free_chunks(number) * chunk_size;
             let items = u64::from(queues.total());
             let (used, free, per_page) = if chunk_class.chunked {
                 // A chain counts as the one chunk that it would be in memcached.
-                let size = self.items.common.classes.wire_size(chunk_class.class);
+                let size = self.items.classes().wire_size(chunk_class.class);
                 let per_page = u32::try_from(page_size / u64::from(size)).unwrap_or(u32::MAX);
                 (items, free_bytes / u64::from(size), per_page)
             } else {
                 (
                     pages.used,
-                    self.items.slabs.free_chunks(number),
+                    self.items.slabs().free_chunks(number),
                     pages.capacity,
                 )
             };
             class.chunks_per_page = class.chunks_per_page.max(per_page);
-            class.item_bytes += stats.mem_requested - items * self.items.common.classes.saved();
+            class.item_bytes += stats.mem_requested - items * self.items.classes().saved();
             class.counters.add(stats);
             // Most chunk classes are empty.
             if pages.pages == 0 && items == 0 {
@@ -360,7 +359,7 @@ impl Shard {
         for (id, class) in (0..).zip(classes) {
             class.remove_hosted(
                 self.compression.census().hosted(id),
-                self.items.common.classes.saved(),
+                self.items.classes().saved(),
             );
             let census = self.compression.census();
             let hot_s = queue_age_s(census, &tail_ages, id, Queue::Hot);

@@ -333,7 +333,7 @@ impl Shard {
     fn visit_bucket(&self, cursor: &mut ScanCursor, visit: &mut Visit, now: Now) -> u64 {
         let mut work = VISIT_SIZE;
         self.items.scan_bucket(cursor, |handle| {
-            let chunk = self.items.memory.at(handle);
+            let chunk = self.items.chunk(handle);
             let header = ItemHeader::read(chunk);
             let size = header.plain_size(chunk);
             let is_skipped = visit.active_items == ActiveItems::Skip && header.is(Flag::ACTIVE)

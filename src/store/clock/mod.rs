@@ -150,7 +150,7 @@ impl Store {
 impl Items {
     #[inline(always)]
     pub(crate) fn tick(&self, now: Now) -> Tick {
-        self.common.clock.at(now.uptime())
+        self.common().clock.at(now.uptime())
     }
 
     /// Ticks since the last access of an item.
@@ -161,7 +161,7 @@ impl Items {
 
     /// Seconds since the last access of an item.
     pub(crate) fn idle_s(&self, header: &ItemHeader, now: Uptime) -> u32 {
-        let clock = &self.common.clock;
+        let clock = &self.common().clock;
         let last_use = header.last_use(clock.at(now));
         clock.date(last_use).seconds_until(now)
     }
@@ -178,42 +178,43 @@ impl Items {
         if last_use == known.tick {
             return known;
         }
-        self.common.clock.date(last_use)
+        self.common().clock.date(last_use)
     }
 
     /// Dates the last access to `idle_s` before `now`, which may be before the start of the process.
     pub(crate) fn set_idle(&mut self, handle: ItemHandle, idle_s: u32, now: Uptime) {
-        let clock = &self.common.clock;
+        let clock = &self.common().clock;
         let tick = clock.tick_before(idle_s.min(IDLE_MAX_S), now);
         let tick = tick.max(clock.at(now).minus(AGE_MAX));
-        item::set_access(self.memory.item_header_mut(handle), tick);
+        item::set_access(self.header_mut(handle), tick);
     }
 
     /// Dates an item to the current tick, and counts it as read.
     #[inline(always)]
     pub(crate) fn record_access(&mut self, handle: ItemHandle, now: Now) {
         let tick = self.tick(now);
-        let chunk = self.memory.at(handle);
+        let chunk = self.chunk(handle);
         let header = ItemHeader::read(chunk);
         if header.age(tick) >= HOT_AGE {
             self.count_traffic(Use::Read, header.key_size(), header.value_size(chunk), now);
         }
-        item::set_access(self.memory.item_header_mut(handle), tick);
+        item::set_access(self.header_mut(handle), tick);
     }
 
     /// Counts an item that a client has used toward the next tick.
     #[inline(always)]
     pub(crate) fn count_traffic(&mut self, usage: Use, key_size: usize, value_size: u32, now: Now) {
         let size = key_size as u64 + u64::from(value_size) + u64::from(ITEM_OVERHEAD);
-        if self.traffic.add(usage, size) {
+        if self.traffic_mut().add(usage, size) {
             self.report_traffic(usage, now);
         }
     }
 
     #[cold]
     fn report_traffic(&mut self, usage: Use, now: Now) {
-        let common = &self.common;
-        let count = self.traffic.take_reports(usage, common.memory_per_shard());
+        let memory_size = self.common().memory_per_shard();
+        let count = self.traffic_mut().take_reports(usage, memory_size);
+        let common = self.common();
         let reports = &common.clock.reports;
         let ticks = reports.add(usage, count, common.shard_count.into());
         if ticks > 0 {
@@ -225,9 +226,9 @@ impl Items {
     /// alone, so memory files have the same access times in all releases. The items must not be used afterwards.
     pub(crate) fn date_in_seconds(&mut self, page: PageId, now: Now) {
         let tick = self.tick(now);
-        let mut chunks = self.slabs.chunks_of(&self.memory, page);
-        let memory = &mut self.memory;
-        self.common.clock.with_history(|history, added| {
+        let mut chunks = self.chunks_of(page);
+        let (common, memory) = self.common_and_memory_mut();
+        common.clock.with_history(|history, added| {
             while let Some(handle) = chunks.next(memory) {
                 if let Some(header) = item::linked_item(memory, handle) {
                     let last_use = header.last_use(tick);

@@ -53,14 +53,17 @@ impl Store {
 impl Items {
     fn limit_ages(&mut self, page: PageId, now: Now) {
         // The page may have left this shard before it was locked.
-        if self.memory.class_of_data_page(page).is_none() {
+        if self.memory().class_of_data_page(page).is_none() {
             return;
         }
         let tick = self.tick(now);
-        let mut chunks = self.slabs.chunks_of(&self.memory, page);
-        while let Some(handle) = chunks.next(&self.memory) {
-            if item::linked_item(&self.memory, handle).is_some_and(|it| it.age(tick) > AGE_MAX) {
-                item::set_access(self.memory.item_header_mut(handle), tick.minus(AGE_MAX));
+        let mut chunks = self.chunks_of(page);
+        while let Some(handle) = chunks.next(self.memory()) {
+            if self
+                .linked_item(handle)
+                .is_some_and(|it| it.age(tick) > AGE_MAX)
+            {
+                item::set_access(self.header_mut(handle), tick.minus(AGE_MAX));
             }
         }
     }

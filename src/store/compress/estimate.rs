@@ -30,7 +30,7 @@ struct LargeSample {
 
 impl LargeSample {
     fn add(&mut self, shard: &Shard, handle: ItemHandle, header: &ItemHeader) {
-        let size = header.stored_size(shard.items.memory.at(handle)) as usize;
+        let size = header.stored_size(shard.items.chunk(handle)) as usize;
         self.total_size += size;
         if self.blocks_size < LARGE_TRIAL_SIZE {
             let mut block = Vec::new();
@@ -98,7 +98,7 @@ impl Store {
             if header.has(State::COMPRESSED) {
                 continue;
             }
-            if is_eligible(&header, shard.items.memory.at(handle), size_max) {
+            if is_eligible(&header, shard.items.chunk(handle), size_max) {
                 large.add(&shard, handle, &header);
             } else if let Some(dictionary) = dictionary
                 && let Some(value) = shard.sampled_value(handle, &header)

@@ -4,7 +4,6 @@ use larder_base::time::{Expiry, Now};
 
 use super::state::{DICTIONARY_COUNT, compressed_size};
 use crate::item::{Queue, State};
-use crate::memory::slab::Slabs;
 use crate::slot::Exempt;
 use crate::testing;
 use crate::testing::NOW;
@@ -260,9 +259,9 @@ fn a_page_can_get_another_use_between_two_steps() {
     {
         let shard = store.slots[0].inspect();
         let item = shard.items.find(b"key", key.hash.0).unwrap().handle;
-        let chunk_class = Slabs::chunk_class_of(&shard.items.memory, item);
+        let chunk_class = shard.items.chunk_class_of(item);
         let chunk_size = store.common.classes.chunk_class(chunk_class).chunk_size;
-        let arena = shard.items.memory.arena();
+        let arena = shard.items.memory().arena();
         // A batch may have collected the following chunk, which now holds bytes of a flushed value.
         let next = arena.handle_at(arena.page_of(item), arena.offset_of(item) + chunk_size);
         assert!(

@@ -1,12 +1,11 @@
-//! Gets pages for a growing index, if necessary from the items, and takes them back from a shrinking one.
+//! Gets pages for a growing index, if necessary from the items.
 
 use larder_base::time::Now;
 
 use super::page_mover::{EvacuationPurpose, EvacuationStep};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::PageId;
-use crate::progress::Progress;
-use crate::shard::{AllocError, Items, Shard};
+use crate::shard::{AllocError, Shard};
 
 impl Shard {
     /// Adds an item to the index, and grows the index if necessary.
@@ -16,33 +15,24 @@ impl Shard {
         handle: ItemHandle,
         now: Now,
     ) -> Result<(), AllocError> {
-        if !self.items.index.insert(hash, handle) {
+        if !self.items.index_mut().insert(hash, handle) {
             self.reserve_index(now)?;
-            if !self.items.index.insert(hash, handle) {
+            if !self.items.index_mut().insert(hash, handle) {
                 return Err(AllocError::OutOfMemory);
             }
         }
         // Two splits per insertion keep up with any rate of growth, and bound the work.
         for _ in 0..2 {
-            if !self.items.index.wants_split() {
+            if !self.items.index().wants_split() {
                 break;
             }
-            if self.items.index.split_needs_page() {
+            if self.items.index().split_needs_page() {
                 let Some(page) = self.take_index_page(now) else {
                     break;
                 };
-                let page = self.items.index.prefer_suspended_page(
-                    &self.items.common.pool,
-                    &mut self.items.memory,
-                    page,
-                );
-                self.items
-                    .index
-                    .add_bucket_page(&mut self.items.memory, page);
+                self.items.add_bucket_page(page);
             }
-            self.items
-                .index
-                .split(|handle| self.items.common.hash_at(&self.items.memory, handle));
+            self.items.split_bucket();
         }
         Ok(())
     }
@@ -51,7 +41,7 @@ impl Shard {
     pub(crate) fn reserve_index(&mut self, now: Now) -> Result<(), AllocError> {
         #[cfg(any(test, fuzzing))]
         self.interfere(now);
-        if self.items.index.wants_page() {
+        if self.items.index().wants_page() {
             let Some(page) = self.take_index_page(now) else {
                 return Err(if self.mover.is_evacuating() {
                     AllocError::PagePending
@@ -59,14 +49,7 @@ impl Shard {
                     AllocError::OutOfMemory
                 });
             };
-            let page = self.items.index.prefer_suspended_page(
-                &self.items.common.pool,
-                &mut self.items.memory,
-                page,
-            );
-            self.items
-                .index
-                .add_overflow_page(&mut self.items.memory, page);
+            self.items.add_overflow_page(page);
         }
         Ok(())
     }
@@ -87,13 +70,5 @@ impl Shard {
             EvacuationStep::Emptied(page) => Some(page),
             EvacuationStep::Unfinished | EvacuationStep::Moved | EvacuationStep::Idle => None,
         }
-    }
-}
-
-impl Items {
-    pub(crate) fn shrink_index(&mut self) -> Progress {
-        let hash_of = |memory: &_, handle| self.common.hash_at(memory, handle);
-        self.index
-            .shrink_step(&self.common.pool, &mut self.memory, hash_of)
     }
 }

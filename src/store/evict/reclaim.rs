@@ -89,9 +89,7 @@ impl Shard {
 
     fn try_add_page(&mut self, chunk_class: ChunkClassId, page: Option<PageId>) -> bool {
         if let Some(page) = page {
-            self.items
-                .slabs
-                .add_page(&mut self.items.memory, chunk_class, page);
+            self.items.add_page(chunk_class, page);
         }
         page.is_some()
     }
@@ -154,7 +152,7 @@ impl Shard {
         let has_begun =
             self.try_evacuate_for(Need::Trade(wanting), EvacuationPurpose::request(evict), now);
         if !has_begun {
-            let has_pages = |id: &ChunkClassId| self.items.slabs.chunk_class(*id).pages > 0;
+            let has_pages = |id: &ChunkClassId| self.items.pages_of(*id).pages > 0;
             let class_count = self.eviction.ranking.contenders().filter(has_pages).count();
             self.eviction
                 .backoffs
@@ -187,7 +185,7 @@ impl Shard {
     ) -> bool {
         // Only a trade can afford to miss a donor because of an outdated ranking.
         let mut fresh = (!matches!(need, Need::Trade(_)))
-            .then(|| Ranking::new(self.items.common.classes.chunk_classes()));
+            .then(|| Ranking::new(self.items.classes().chunk_classes()));
         for _ in 0..DONORS_TRIED_MAX {
             let (views, kept) = self.views(need, purpose.evict, now);
             let ranking = fresh.as_mut().unwrap_or(kept);

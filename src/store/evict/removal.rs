@@ -5,7 +5,6 @@ use larder_base::time::{Expiry, Now};
 use crate::api::{HashedKey, KeyHash, StoreEvent};
 use crate::item::{self, Flag, ItemHeader, Queue};
 use crate::memory::arena::ItemHandle;
-use crate::memory::slab::Slabs;
 use crate::miss_cause::MissCause;
 use crate::shard::Shard;
 
@@ -34,7 +33,7 @@ impl Shard {
         now: Now,
     ) {
         self.record(|shard| {
-            let chunk = shard.items.memory.at(handle);
+            let chunk = shard.items.chunk(handle);
             let header = ItemHeader::read(chunk);
             StoreEvent::Evicted {
                 key: header.key(chunk).into(),
@@ -43,8 +42,7 @@ impl Shard {
                 idle_s: shard.items.idle_s(&header, now.uptime()),
                 class: shard
                     .items
-                    .common
-                    .classes
+                    .classes()
                     .class_of(shard.items.logical_size(&header, chunk)),
                 value_size: header.plain_size(chunk),
                 flash_bucket,
@@ -53,8 +51,8 @@ impl Shard {
     }
 
     pub(crate) fn evict(&mut self, handle: ItemHandle, now: Now) {
-        let chunk_class = Slabs::chunk_class_of(&self.items.memory, handle);
-        let chunk = self.items.memory.at(handle);
+        let chunk_class = self.items.chunk_class_of(handle);
+        let chunk = self.items.chunk(handle);
         let header = ItemHeader::read(chunk);
         let expiry = header.expiry(chunk);
         let last_use = &mut self.eviction.last_victims[chunk_class];
@@ -88,16 +86,12 @@ impl Shard {
 
     /// Moves an item to the head of a queue, resets its activity, and counts the move.
     pub(crate) fn move_to_queue(&mut self, handle: ItemHandle, to: Queue) {
-        let header = ItemHeader::read(self.items.memory.at(handle));
+        let header = self.items.header(handle);
         // The caller usually works its way from the tail.
-        self.items.memory.arena().prefetch_key(header.prev);
+        self.items.memory().arena().prefetch_key(header.prev);
         let from = header.queue();
         self.change_queue(handle, to);
-        item::set_flag(
-            self.items.memory.item_header_mut(handle),
-            Flag::ACTIVE,
-            false,
-        );
+        item::set_flag(self.items.header_mut(handle), Flag::ACTIVE, false);
         let stats = self.counters_mut(handle, &header);
         match to {
             _ if from == to => stats.moves_within_lru += 1,

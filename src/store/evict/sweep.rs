@@ -5,7 +5,7 @@
 
 use larder_base::time::Now;
 
-use crate::item::{self, ItemHeader, Queue, State};
+use crate::item::{ItemHeader, Queue, State};
 use crate::memory::arena::ItemHandle;
 use crate::shard::{Evict, Shard};
 
@@ -47,7 +47,7 @@ impl Shard {
     pub(crate) fn has_only_recent_items(&self, evict: Evict) -> bool {
         let sweeps = self.eviction.fruitless_sweeps.get(evict);
         sweeps >= FRUITLESS_SWEEPS_PER_SHARD
-            && sweeps * u32::from(self.items.common.shard_count) >= FRUITLESS_SWEEPS_PER_STORE
+            && sweeps * u32::from(self.items.common().shard_count) >= FRUITLESS_SWEEPS_PER_STORE
     }
 
     /// Evicts the old items in a part of a random page. Flash stubs go only with [`Evict::OldStubs`].
@@ -58,31 +58,30 @@ impl Shard {
         let seed = (self.items.shard_number(), self.eviction.sweeps);
         let Some((page, chunk_class)) = self
             .items
-            .common
-            .pool
-            .random_data_page(&self.items.memory, |bound| {
-                self.items.common.draw(seed, bound)
+            .pool()
+            .random_data_page(self.items.memory(), |bound| {
+                self.items.common().draw(seed, bound)
             })
         else {
             return;
         };
-        let capacity = self.items.slabs.chunk_class(chunk_class).capacity;
+        let capacity = self.items.pages_of(chunk_class).capacity;
         let first = self
             .items
-            .common
+            .common()
             .draw((seed, page), capacity.div_ceil(SWEPT_CHUNKS_MAX));
-        let mut chunks = self.items.slabs.chunks_of(&self.items.memory, page);
+        let mut chunks = self.items.chunks_of(page);
         chunks.skip((first * SWEPT_CHUNKS_MAX) as usize);
         for _ in 0..SWEPT_CHUNKS_MAX {
             // An eviction may have freed the page.
-            if self.items.memory.class_of_data_page(page).is_none() {
+            if self.items.memory().class_of_data_page(page).is_none() {
                 break;
             }
-            let Some(chunk) = chunks.next(&self.items.memory) else {
+            let Some(chunk) = chunks.next(self.items.memory()) else {
                 break;
             };
             let handle = self.items.head_of_chunk(chunk);
-            let Some(header) = item::linked_item(&self.items.memory, handle) else {
+            let Some(header) = self.items.linked_item(handle) else {
                 continue;
             };
             let must_stay = header.has(State::PINNED)
@@ -96,7 +95,7 @@ impl Shard {
 
     /// Frees an item if it is dead, or evicts it if it is old.
     fn try_remove_old(&mut self, handle: ItemHandle, header: ItemHeader, now: Now) -> bool {
-        if self.is_dead(&header, self.items.memory.at(handle), now) {
+        if self.is_dead(&header, self.items.chunk(handle), now) {
             self.free_expired_at(handle, header);
         } else if self.is_recent(&header, now) {
             return false;

@@ -656,15 +656,15 @@ fn a_new_item_is_stored_if_its_class_and_the_index_both_need_a_page() {
     let pages = store.slots[0]
         .lock_without_flush(Exempt::Test)
         .items
-        .index
+        .index()
         .pages();
     for number in 100_000.. {
         let mut shard = store.slots[0].lock_without_flush(Exempt::Test);
-        if shard.items.index.pages() > pages + 3 {
+        if shard.items.index().pages() > pages + 3 {
             break;
         }
         // Use up the overflow lines, so that a full bucket needs a new page.
-        while shard.items.index.take_line().is_some() {}
+        while shard.items.index_mut().take_line().is_some() {}
         drop(shard);
         set_new(number);
     }

@@ -91,7 +91,7 @@ impl Shard {
         };
         let is_awaitable = evacuation.purpose.to == PageTarget::Request
             && evacuation.chunk_class != wanting
-            && Slabs::used_in(&self.items.memory, evacuation.page()) <= AWAITED_CHUNKS_MAX;
+            && Slabs::used_in(self.items.memory(), evacuation.page()) <= AWAITED_CHUNKS_MAX;
         if is_awaitable {
             Mover::Awaitable
         } else {
@@ -104,18 +104,18 @@ impl Shard {
     #[inline]
     pub(super) fn is_cooling_down(&self, chunk_class: ChunkClassId) -> bool {
         self.eviction.cooldowns.is_running(chunk_class)
-            && self.items.common.pool.is_short()
+            && self.items.pool().is_short()
             && self.eviction.missing_pages == 0
             && self.evicts()
             && self.balance.is_automatic()
-            && self.items.common.flash.get().is_none()
+            && self.items.common().flash.get().is_none()
     }
 
     /// A cooldown makes a class evict its own items although others are far staler, which would undo the protection of
     /// a few sessions.
     pub(super) fn needs_cooldown(&self, donor: ChunkClassId, purpose: EvacuationPurpose) -> bool {
         purpose.evict != Evict::No
-            && !self.items.slabs.chunk_class(donor).has_whole_pages()
+            && !self.items.pages_of(donor).has_whole_pages()
             && self.items.slab_class_pages(donor) >= self.items.protected_pages()
     }
 
@@ -206,7 +206,7 @@ impl Views<'_> {
     /// `None` if the class keeps its pages, whatever it holds.
     #[inline]
     pub(super) fn class(&self, id: ChunkClassId) -> Option<ClassView> {
-        let pages = self.items.slabs.chunk_class(id).pages;
+        let pages = self.items.pages_of(id).pages;
         if pages == 0 || Some(id) == self.need.wanting() {
             return None;
         }
@@ -268,7 +268,7 @@ impl Views<'_> {
         } = *self;
         // Each large value takes and frees several small chunks, so one page of them is no surplus yet. Taking it would
         // triple the relocations for sets of 200 KB.
-        let has_surplus = if evict == Evict::Old && items.common.classes.chunk_class(id).chunked {
+        let has_surplus = if evict == Evict::Old && items.classes().chunk_class(id).chunked {
             items.has_spare_page(id)
         } else {
             items.has_free_pages(id, 1)
@@ -319,7 +319,8 @@ impl Items {
     /// The items of a class that the policy evicts for having a TTL.
     fn expiring_count(&self, chunk_class: ChunkClassId, policy: Policy) -> u64 {
         match policy.keeps() {
-            Keeps::Permanent { expiring } => self.queues[self.queued_in(chunk_class)]
+            Keeps::Permanent { expiring } => self
+                .queues(self.queued_in(chunk_class))
                 .count(expiring)
                 .into(),
             Keeps::Recent => 0,
@@ -333,8 +334,8 @@ impl Items {
         if expiring == 0 {
             return false;
         }
-        let pages = self.slabs.chunk_class(chunk_class);
-        let total = u64::from(self.queues[self.queued_in(chunk_class)].total());
+        let pages = self.pages_of(chunk_class);
+        let total = u64::from(self.queues(self.queued_in(chunk_class)).total());
         // Items can have several chunks.
         pages.pages >= 2 && expiring * pages.used >= total * u64::from(pages.capacity)
     }
@@ -345,9 +346,9 @@ impl Items {
         queue: Queue,
     ) -> impl Iterator<Item = ItemHeader> {
         // `successors` would read one item ahead, which is a cache miss.
-        let mut next = self.queues[self.queued_in(chunk_class)].tail(queue);
+        let mut next = self.queues(self.queued_in(chunk_class)).tail(queue);
         std::iter::from_fn(move || {
-            let header = (!next.is_none()).then(|| ItemHeader::read(self.memory.at(next)))?;
+            let header = (!next.is_none()).then(|| self.header(next))?;
             next = header.prev;
             Some(header)
         })
@@ -355,17 +356,17 @@ impl Items {
 
     /// This shard's part of [`PROTECTED_SIZE`].
     fn protected_pages(&self) -> u64 {
-        let size = PROTECTED_SIZE / u64::from(self.common.shard_count);
-        let size = size.min(self.common.memory_per_shard() / PROTECTED_SHARE);
-        size / self.common.pool.page_size()
+        let size = PROTECTED_SIZE / u64::from(self.common().shard_count);
+        let size = size.min(self.common().memory_per_shard() / PROTECTED_SHARE);
+        size / self.pool().page_size()
     }
 
     /// The number of pages in the whole slab class that this chunk class belongs to.
     fn slab_class_pages(&self, chunk_class: ChunkClassId) -> u64 {
-        let classes = &self.common.classes;
+        let classes = self.classes();
         classes
             .chunk_classes_of(classes.chunk_class(chunk_class).class)
-            .map(|id| u64::from(self.slabs.chunk_class(id).pages))
+            .map(|id| u64::from(self.pages_of(id).pages))
             .sum()
     }
 }

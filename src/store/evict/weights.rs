@@ -17,20 +17,19 @@ pub(super) fn size_weights(classes: &Classes, bias: f64) -> ByChunkClass<f64> {
 impl Shard {
     pub(crate) fn set_balance(&mut self, balance: BalanceConfig) {
         if balance.size_bias != self.balance.size_bias {
-            self.eviction.size_weights =
-                size_weights(&self.items.common.classes, balance.size_bias);
+            self.eviction.size_weights = size_weights(self.items.classes(), balance.size_bias);
         }
         self.balance = balance;
     }
 
     /// Adapts the size weights to what the shard holds. Must be called once a second.
     pub(crate) fn update_size_weights(&mut self) {
-        let items = self.items.index.len() as u64;
+        let items = self.items.index().len() as u64;
         let saved = self.compression.dictionaries().saved_bytes();
         let basis_before = self.eviction.savings.basis();
         self.eviction.savings.update(SavingsSample {
             saved,
-            memory: self.items.compressible_pages() * self.items.common.pool.page_size(),
+            memory: self.items.compressible_pages() * self.items.pool().page_size(),
             items,
             evicted: self.stats.iter().map(|stats| stats.evicted).sum(),
         });
@@ -45,10 +44,10 @@ impl Shard {
 
     /// The size by which the items of a chunk class are weighed, in bytes.
     fn item_size(&self, chunk_class: ChunkClassId, basis: SizeBasis) -> f64 {
-        let classes = &self.items.common.classes;
+        let classes = self.items.classes();
         let class = classes.chunk_class(chunk_class);
         let stored = classes.item_size(class);
-        let items = u64::from(self.items.queues[chunk_class].total());
+        let items = u64::from(self.items.queues(chunk_class).total());
         if basis == SizeBasis::Stored || class.chunked || items == 0 {
             return stored;
         }
@@ -63,11 +62,11 @@ impl Shard {
 impl Items {
     /// The pages of the chunk classes that hold values of the sizes that compression applies to.
     fn compressible_pages(&self) -> u64 {
-        let classes = &self.common.classes;
+        let classes = self.classes();
         let largest = classes.class_of(*SIZES.end() as u64);
         self.chunk_class_ids()
             .filter(|id| classes.chunk_class(*id).class <= largest)
-            .map(|id| u64::from(self.slabs.chunk_class(id).pages))
+            .map(|id| u64::from(self.pages_of(id).pages))
             .sum()
     }
 }

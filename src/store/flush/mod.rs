@@ -227,7 +227,7 @@ impl Shard {
     #[inline(never)]
     pub(super) fn flush_all(&mut self) {
         let bytes = self.stats.iter().map(|stats| stats.mem_requested).sum();
-        let items = self.items.index.len() as u64;
+        let items = self.items.index().len() as u64;
         self.flushes.flush_all(self.items.sequence(), items, bytes);
         self.replicas.count_all_as_flushed();
         self.restart_expiry_scan();

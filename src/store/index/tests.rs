@@ -75,7 +75,7 @@ fn an_index_that_grows_again_reuses_its_pages() {
         store.check();
         assert!(store.set_memory_limit(1 << 20));
         run_maintenance(&store, NOW);
-        suspended.push(store.slots[0].inspect().items.index.suspended.len());
+        suspended.push(store.slots[0].inspect().items.index().suspended.len());
     }
     assert!(
         suspended[0] > 0 && suspended[2] < suspended[0] * 5 / 4,

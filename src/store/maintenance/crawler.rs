@@ -153,12 +153,12 @@ impl Store {
             let mut shard = slot.lock_for(Job::Expiry, now);
             first = number + 1;
             if shard.needs_expiry_scan(now) {
-                let item_count = shard.items.index.len();
+                let item_count = shard.items.index().len();
                 if shard.scan_for_expired(now).has_more() {
                     first = number;
                 }
                 effort.steps += 1;
-                effort.freed += item_count - shard.items.index.len();
+                effort.freed += item_count - shard.items.index().len();
                 slot.mark_all();
             }
             slot.revisit_by(Job::Expiry, shard.next_expiry_scan(now));

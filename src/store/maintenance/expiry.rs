@@ -7,7 +7,6 @@ use arrayvec::ArrayVec;
 use larder_base::time::Now;
 use larder_base::uptime::Uptime;
 
-use crate::item::{self, ItemHeader};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::{ChunkClassId, PageId};
 use crate::memory::slab::{ChunksOf, Slabs};
@@ -79,19 +78,18 @@ impl Shard {
         let scan = &self.expiry_scan;
         scan.is_in_pass
             || scan.forced.is_some()
-            || self.items.slabs.shard_expiry() <= now.uptime()
+            || self.items.slabs().shard_expiry() <= now.uptime()
             || self.flushes.may_have_flushed_items()
-            || scan.flash_drops != self.items.flash_drops()
-                && self.items.common.pool.is_nearly_full()
+            || scan.flash_drops != self.items.flash_drops() && self.items.pool().is_nearly_full()
     }
 
     /// When [`Self::needs_expiry_scan`] may become true although no request has changed the shard.
     pub(super) fn next_expiry_scan(&self, now: Now) -> Uptime {
         // The flash tier drops its pages without telling the shards.
-        if self.flushes.may_have_flushed_items() || self.items.common.flash.get().is_some() {
+        if self.flushes.may_have_flushed_items() || self.items.common().flash.get().is_some() {
             return now.uptime().plus_s(1);
         }
-        self.items.slabs.shard_expiry()
+        self.items.slabs().shard_expiry()
     }
 
     /// Frees expired items in the next few pages. The result is [`Progress::Done`] when a pass over all pages of the
@@ -99,31 +97,42 @@ impl Shard {
     pub(crate) fn scan_for_expired(&mut self, now: Now) -> Progress {
         if !self.expiry_scan.is_in_pass {
             self.expiry_scan.is_in_pass = true;
-            self.items.slabs.reset_shard_expiry();
+            self.items.reset_shard_expiry();
             self.flushes.begin_pass(now);
             // When a flash page is dropped, the items whose values it held still occupy memory. Search for these items
             // only if memory is nearly full. Until then, each is freed when a client requests it.
-            if self.items.common.pool.is_nearly_full() {
+            if self.items.pool().is_nearly_full() {
                 self.expiry_scan.flash_drops_at_start = self.items.flash_drops();
             }
         }
         let mut step = ScanStep::default();
-        while step.work < EXPIRY_SCAN_WORK && self.items.queues.has(self.expiry_scan.chunk_class) {
+        while step.work < EXPIRY_SCAN_WORK
+            && self
+                .items
+                .classes()
+                .chunk_classes()
+                .has(self.expiry_scan.chunk_class)
+        {
             // The saved page may have been reassigned since the last step. In that case, restart at the first page of
             // the chunk class.
             if self.scanned_page().is_none() {
-                let first = self.items.slabs.newest_page(self.expiry_scan.chunk_class);
+                let first = self.items.slabs().newest_page(self.expiry_scan.chunk_class);
                 self.expiry_scan.advance_to(first);
                 continue;
             }
-            let older = Slabs::older_page(&self.items.memory, self.expiry_scan.page);
-            self.items.memory.arena().prefetch_in_page(older, 0);
+            let older = Slabs::older_page(self.items.memory(), self.expiry_scan.page);
+            self.items.memory().arena().prefetch_in_page(older, 0);
             if self.scan_page(&mut step, now).is_done() {
                 self.expiry_scan.advance_to(older);
             }
         }
         self.free_scanned(&step.dead);
-        if self.items.queues.has(self.expiry_scan.chunk_class) {
+        if self
+            .items
+            .classes()
+            .chunk_classes()
+            .has(self.expiry_scan.chunk_class)
+        {
             return Progress::More;
         }
         self.end_pass(now);
@@ -142,8 +151,8 @@ impl Shard {
         for &handle in dead {
             let older = self
                 .scanned_page()
-                .map(|page| Slabs::older_page(&self.items.memory, page));
-            let header = ItemHeader::read(self.items.memory.at(handle));
+                .map(|page| Slabs::older_page(self.items.memory(), page));
+            let header = self.items.header(handle);
             self.counters_mut(handle, &header).crawler_reclaimed += 1;
             self.expiry_scan.forced_reclaimed += 1;
             self.free_expired_at(handle, header);
@@ -163,7 +172,7 @@ impl Shard {
         {
             // The earliest expiry of this section does not cover the items that were not visited.
             Slabs::lower_earliest_expiry(
-                &mut self.items.memory,
+                self.items.memory_mut(),
                 page,
                 self.expiry_scan.section,
                 Uptime::MIN,
@@ -171,7 +180,7 @@ impl Shard {
         }
         if std::mem::take(&mut self.expiry_scan.is_in_pass) {
             // The interrupted pass has recomputed the shard's earliest expiry from only some of its pages.
-            self.items.slabs.lower_shard_expiry(Uptime::MIN);
+            self.items.lower_shard_expiry(Uptime::MIN);
         }
         self.expiry_scan.chunk_class = ChunkClassId::FIRST;
         self.expiry_scan.start_page(PageId::NONE);
@@ -189,34 +198,34 @@ impl Shard {
     fn scan_page(&mut self, step: &mut ScanStep, now: Now) -> Progress {
         let scan = &self.expiry_scan;
         let page = scan.page;
-        let class = self.items.common.classes.chunk_classes()[scan.chunk_class].class;
+        let class = self.items.classes().chunk_classes()[scan.chunk_class].class;
         let visits_all = scan.forced.unwrap_or(0) & (1 << class) != 0
             || scan.flash_drops != scan.flash_drops_at_start
             || self.flushes.is_in_full_pass();
         step.work += PAGE_WORK;
-        let sections = Slabs::earliest_expiries(&self.items.memory, page)
+        let sections = Slabs::earliest_expiries(self.items.memory(), page)
             .into_iter()
             .enumerate();
         for (section, earliest) in sections.skip(scan.section) {
             let unvisited = self.expiry_scan.unvisited.take();
             if unvisited.is_none() && earliest > now.uptime() && !visits_all {
-                self.items.slabs.lower_shard_expiry(earliest);
+                self.items.lower_shard_expiry(earliest);
                 continue;
             }
             let all = self
                 .items
-                .slabs
-                .chunks_of_section(&self.items.memory, page, section);
+                .slabs()
+                .chunks_of_section(self.items.memory(), page, section);
             let mut chunks = unvisited.unwrap_or_else(|| {
-                Slabs::reset_earliest_expiry(&mut self.items.memory, page, section);
+                Slabs::reset_earliest_expiry(self.items.memory_mut(), page, section);
                 all
             });
             // Since the last step, the page may have been freed and reused. Stop at the last chunk that its current
             // use has initialized.
             chunks.end_with(&all);
-            chunks.prefetch(&self.items.memory, PREFETCHED_CHUNKS);
+            chunks.prefetch(self.items.memory(), PREFETCHED_CHUNKS);
             while step.work < EXPIRY_SCAN_WORK
-                && let Some(handle) = chunks.next(&self.items.memory)
+                && let Some(handle) = chunks.next(self.items.memory())
             {
                 self.scan_chunk(handle, step, now);
             }
@@ -232,21 +241,19 @@ impl Shard {
     #[inline(always)]
     fn scan_chunk(&mut self, handle: ItemHandle, step: &mut ScanStep, now: Now) {
         step.work += 1;
-        let Some(header) = item::linked_item(&self.items.memory, handle) else {
+        let Some(header) = self.items.linked_item(handle) else {
             return;
         };
         self.counters_mut(handle, &header).crawler_items_checked += 1;
         self.expiry_scan.forced_checked += 1;
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let expiry = self.grace.extended_expiry(&header, chunk);
         if self.is_dead(&header, chunk, now) || self.items.is_lost(handle, &header) {
             step.work += FREE_WORK + header.stored_size(chunk) as usize / FREE_SIZE;
             step.dead.push(handle);
             self.items.prefetch_references(handle, &header);
         } else {
-            self.items
-                .slabs
-                .record_expiry(&mut self.items.memory, handle, expiry);
+            self.items.record_expiry(handle, expiry);
             self.requeue(handle, now);
         }
     }
@@ -266,35 +273,34 @@ impl Shard {
             return;
         }
         for chunk_class in self.items.chunk_class_ids() {
-            let mut page = self.items.slabs.newest_page(chunk_class);
+            let mut page = self.items.slabs().newest_page(chunk_class);
             while !page.is_none() {
-                for (section, earliest) in Slabs::earliest_expiries(&self.items.memory, page)
+                for (section, earliest) in Slabs::earliest_expiries(self.items.memory(), page)
                     .into_iter()
                     .enumerate()
                 {
                     assert!(
-                        self.items.slabs.shard_expiry() <= earliest,
+                        self.items.slabs().shard_expiry() <= earliest,
                         "earliest expiry of the shard"
                     );
                     let mut chunks =
                         self.items
-                            .slabs
-                            .chunks_of_section(&self.items.memory, page, section);
-                    while let Some(handle) = chunks.next(&self.items.memory) {
-                        let expiry =
-                            item::linked_item(&self.items.memory, handle).and_then(|header| {
-                                Uptime::of_expiry(
-                                    self.grace
-                                        .extended_expiry(&header, self.items.memory.at(handle)),
-                                )
-                            });
+                            .slabs()
+                            .chunks_of_section(self.items.memory(), page, section);
+                    while let Some(handle) = chunks.next(self.items.memory()) {
+                        let expiry = self.items.linked_item(handle).and_then(|header| {
+                            Uptime::of_expiry(
+                                self.grace
+                                    .extended_expiry(&header, self.items.chunk(handle)),
+                            )
+                        });
                         assert!(
                             expiry.is_none_or(|at| earliest <= at),
                             "earliest expiry of a section"
                         );
                     }
                 }
-                page = Slabs::older_page(&self.items.memory, page);
+                page = Slabs::older_page(self.items.memory(), page);
             }
         }
     }
@@ -302,6 +308,6 @@ impl Shard {
 
 impl Items {
     pub(crate) fn is_page_of(&self, page: PageId, chunk_class: ChunkClassId) -> bool {
-        self.memory.class_of_data_page(page) == Some(chunk_class)
+        self.memory().class_of_data_page(page) == Some(chunk_class)
     }
 }

@@ -45,7 +45,7 @@ impl Shard {
             let handle = self.create(key, expiry, request.assign_cas, text, now)?;
             return Ok(Ok(self.items.arithmetic_reply(handle, initial, true)));
         };
-        let chunk = self.items.memory.at(old.handle);
+        let chunk = self.items.chunk(old.handle);
         let cas = self.items.cas_of(&old.header, chunk);
         let compare = request.compare.filter(|wanted| *wanted != 0);
         if compare.is_some_and(|wanted| wanted != cas) {
@@ -70,7 +70,7 @@ impl Shard {
 
     /// The value of an item as a number. As in memcached, a very large value is not one, whatever pads it.
     fn number_in(&self, item: &FoundItem) -> Option<u64> {
-        let chunk = self.items.memory.at(item.handle);
+        let chunk = self.items.chunk(item.handle);
         if item.header.is_plain() {
             parse_number(item.header.inline_value(chunk))
         } else if item.header.plain_size(chunk) as usize <= COPY_SIZE_MAX {
@@ -94,37 +94,35 @@ impl Shard {
     ) -> Result<ItemHandle, AllocError> {
         let mut digits = itoa::Buffer::new();
         let text = digits.format(value).as_bytes();
-        let mut spec = old.header.spec(self.items.memory.at(old.handle));
+        let mut spec = old.header.spec(self.items.chunk(old.handle));
         spec.assigned_cas = request.assign_cas.filter(|cas| *cas != 0);
         if let Some(expiry) = request.touch {
             spec.set_expiry(expiry);
         }
-        let size = old.header.plain_size(self.items.memory.at(old.handle)) as usize;
+        let size = old.header.plain_size(self.items.chunk(old.handle)) as usize;
         let fits = text.len() <= size;
         let handle = if fits && old.header.is_replaceable() && old.header.has_room_for(&spec) {
             self.restamp(old.handle);
-            let chunk = self.items.memory.at_mut(old.handle);
+            let chunk = self.items.chunk_mut(old.handle);
             old.header.set_fields(chunk, &spec);
             let at = old.header.value_at();
             chunk[at..at + text.len()].copy_from_slice(text);
             chunk[at + text.len()..at + size].fill(b' ');
-            self.items
-                .slabs
-                .record_expiry(&mut self.items.memory, old.handle, spec.expiry);
+            self.items.record_expiry(old.handle, spec.expiry);
             self.requeue(old.handle, now);
             old.handle
         } else {
             let mut padded = text.to_vec();
             padded.resize(text.len().max(size), b' ');
             spec.value_size = value_size(&padded);
-            let handle = match self.items.common.classes.chunk_class_for(&spec) {
+            let handle = match self.items.classes().chunk_class_for(&spec) {
                 Some(chunk_class) if self.fits_in_place(old, &spec, chunk_class, now) => {
                     self.overwrite(old, &spec, chunk_class, key.bytes, &padded, now);
                     old.handle
                 }
                 _ => self.store_over(&spec, key.bytes, key.hash.0, &padded, now)?,
             };
-            let header = self.items.memory.item_header_mut(handle);
+            let header = self.items.header_mut(handle);
             item::set_flag(header, Flag::FETCHED, old.header.is(Flag::FETCHED));
             if fits {
                 item::copy_client_state(header, &old.header);
@@ -138,7 +136,7 @@ impl Shard {
 
 impl Items {
     fn arithmetic_reply(&self, handle: ItemHandle, value: u64, created: bool) -> Counted {
-        let chunk = self.memory.at(handle);
+        let chunk = self.chunk(handle);
         let header = ItemHeader::read(chunk);
         let size = self.logical_size(&header, chunk);
         Counted {
@@ -146,7 +144,7 @@ impl Items {
             cas: self.cas_of(&header, chunk),
             expiry: header.expiry(chunk),
             client_flags: header.client_flags(chunk),
-            class: self.common.classes.class_of(size),
+            class: self.classes().class_of(size),
             created,
         }
     }

@@ -6,7 +6,6 @@ use crate::api::HashedKey;
 use crate::item::{self, ItemHeader, ItemSpec, State};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
-use crate::memory::slab::Slabs;
 use crate::shard::Shard;
 
 impl Shard {
@@ -34,7 +33,7 @@ impl Shard {
                 .map(|chunk| self.items.room_of(chunk))
                 .sum::<usize>();
         let has_room = !old.header.has(State::PINNED)
-            && Slabs::chunk_class_of(&self.items.memory, head) == chunk_class
+            && self.items.chunk_class_of(head) == chunk_class
             && spec.physical_size() > head_size
             && spec.prefix_size(true) + spec.value_size as usize <= room;
         has_room.then_some(head)
@@ -52,15 +51,15 @@ impl Shard {
     ) -> ItemHandle {
         let first = self.items.next_continuation(head, head);
         self.detach(head);
-        let chunk_class = Slabs::chunk_class_of(&self.items.memory, head);
+        let chunk_class = self.items.chunk_class_of(head);
         let mut tail = self.items.write_head(head, chunk_class, spec, key, now);
-        let chunk = self.items.memory.at_mut(head);
+        let chunk = self.items.chunk_mut(head);
         ItemHeader::read(chunk).set_first_continuation(chunk, first);
         let (_, filled) = self.fill(head, &mut tail, value, value.len(), now);
         filled.expect("the chain has room for the value");
         // The value exceeds the head, so its last chunk is a continuation.
         let unused = self.items.next_continuation(head, tail.last);
-        item::set_continuation_next(self.items.memory.at_mut(tail.last), ItemHandle::NONE);
+        item::set_continuation_next(self.items.chunk_mut(tail.last), ItemHandle::NONE);
         self.free_continuations(unused);
         self.link(head, now);
         head

@@ -40,13 +40,13 @@ impl Shard {
             }
             return Ok(DeleteStatus::NotFound);
         };
-        let chunk = self.items.memory.at(old.handle);
+        let chunk = self.items.chunk(old.handle);
         let cas = self.items.cas_of(&old.header, chunk);
         if delete.compare.is_some_and(|wanted| wanted != cas) {
             return Ok(DeleteStatus::Exists);
         }
         let size = self.items.logical_size(&old.header, chunk);
-        let class = self.items.common.classes.class_of(size);
+        let class = self.items.classes().class_of(size);
         if !delete.invalidate && !delete.drop_value {
             let value_size = old.header.plain_size(chunk);
             self.remove(hash, old);
@@ -92,7 +92,7 @@ impl Shard {
         handle: ItemHandle,
         now: Now,
     ) -> Result<(), AllocError> {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.assigned_cas = delete.assign_cas.filter(|cas| *cas != 0);
         if let Some(expiry) = delete.touch {
@@ -100,7 +100,7 @@ impl Shard {
         }
         let handle = self.set_fields(handle, key.hash.0, &spec, now)?;
         self.restamp(handle);
-        let chunk = self.items.memory.item_header_mut(handle);
+        let chunk = self.items.header_mut(handle);
         item::set_state(chunk, State::STALE, true);
         item::set_state(chunk, State::TOKEN_SENT, false);
         Ok(())

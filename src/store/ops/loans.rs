@@ -160,7 +160,9 @@ impl Shard {
             let (chunk, part) = self.items.next_part(&mut position, remaining - size);
             size += part.len();
             // SAFETY: a pinned value is not changed, moved or freed, and `is_lent` keeps the pin from being released.
-            parts.push(IoSlice::new(unsafe { self.items.memory.lend(chunk, part) }));
+            parts.push(IoSlice::new(unsafe {
+                self.items.memory().lend(chunk, part)
+            }));
         }
         Some(size)
     }
@@ -206,7 +208,7 @@ impl Shard {
             // SAFETY: a lent upload cannot be used or dropped. Its item is in no index or queue, and scans of pages
             // reach items through `linked_item`, which reads only chunk headers until it knows the kind.
             parts.push(IoSliceMut::new(unsafe {
-                self.items.memory.lend_mut(tail.last, part)
+                self.items.memory_mut().lend_mut(tail.last, part)
             }));
             left -= size;
             expected = expected.saturating_sub(size);
@@ -218,7 +220,7 @@ impl Shard {
                 offset: CONTINUATION_HEADER_SIZE,
                 left: self.items.room_of(next),
             };
-            next = item::continuation_next(self.items.memory.chunk_header(next));
+            next = item::continuation_next(self.items.memory().chunk_header(next));
         }
         self.transfers.uploads.set_lent(id, true);
         true

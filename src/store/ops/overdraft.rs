@@ -29,7 +29,7 @@ impl Store {
         // A put may need two pages, and so two attempts: one for its chunk, and one for the index.
         let stored = self.with_memory(number, MayEvict::AnyItem, now, |shard, _| {
             if !shard.mover.has_held_page() {
-                let page = self.common.pool.take_above_limit(&mut shard.items.memory);
+                let page = shard.items.take_page_above_limit();
                 shard.mover.hold_page(page.ok_or(AllocError::OutOfMemory)?);
             }
             shard.put(key, put, value, now)

@@ -112,7 +112,7 @@ impl Store {
     pub fn is_crowded_by_pins(&self, pin: &Pin) -> bool {
         let shard = self.lock_shard_of(pin);
         let size = shard.transfers.pinned_size - shard.transfers.further_size;
-        size > shard.items.common.memory_per_shard() / 2
+        size > shard.items.common().memory_per_shard() / 2
     }
 
     /// Sends the next blocks of a compressed value through `output`. Bytes of the value that `send` refuses are
@@ -172,12 +172,12 @@ impl Shard {
     /// A pinned value cannot give its memory to its replacement, which fails in a full store that does not evict.
     #[inline(never)]
     fn may_gather(&self, size: u32) -> bool {
-        let share = self.items.common.memory_per_shard() / PINNED_SHARE;
+        let share = self.items.common().memory_per_shard() / PINNED_SHARE;
         self.evicts() && self.transfers.pinned_size + u64::from(size) <= share
     }
 
     pub(crate) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let header = ItemHeader::read(chunk);
         let pin = self.next_pin(header.plain_size(chunk), header.has(State::COMPRESSED));
         self.pin_value(handle);
@@ -186,16 +186,12 @@ impl Shard {
 
     pub(super) fn pin_value(&mut self, handle: ItemHandle) {
         self.items.prefetch_chain(handle);
-        let header = ItemHeader::read(self.items.memory.at(handle));
+        let header = self.items.header(handle);
         let blocks = header.has(State::COMPRESSED).then(|| {
             BlockReader::new(self, handle, &header).expect("small compressed values are copied")
         });
-        item::set_state(
-            self.items.memory.item_header_mut(handle),
-            State::PINNED,
-            true,
-        );
-        let stored_size = header.stored_size(self.items.memory.at(handle));
+        item::set_state(self.items.header_mut(handle), State::PINNED, true);
+        let stored_size = header.stored_size(self.items.chunk(handle));
         self.transfers.pinned_size += u64::from(stored_size);
         if header.has(State::PINNED) {
             *self.transfers.further_pins.entry(handle).or_default() += 1;
@@ -238,14 +234,10 @@ impl Shard {
             self.transfers.further_size -= u64::from(pin.stored_size);
             return;
         }
-        if item::kind_of(self.items.memory.at(head)) == ChunkKind::Detached {
+        if item::kind_of(self.items.chunk(head)) == ChunkKind::Detached {
             self.free_chunks(head);
         } else {
-            item::set_state(
-                self.items.memory.item_header_mut(head),
-                State::PINNED,
-                false,
-            );
+            item::set_state(self.items.header_mut(head), State::PINNED, false);
         }
     }
 
@@ -278,13 +270,13 @@ impl Items {
         while left > 0 {
             let (chunk, part) = self.next_part(position, left);
             left -= part.len();
-            out.extend_from_slice(&self.memory.at(chunk)[part]);
+            out.extend_from_slice(&self.chunk(chunk)[part]);
         }
     }
 
     /// Appends a whole value to `out`, as it is stored.
     pub(super) fn read_all_stored(&self, handle: ItemHandle, out: &mut Vec<u8>) {
-        let chunk = self.memory.at(handle);
+        let chunk = self.chunk(handle);
         let header = ItemHeader::read(chunk);
         let mut position = ReadPosition::at_start(handle, &header);
         self.read_stored(&mut position, header.stored_size(chunk) as usize, out);
@@ -318,10 +310,10 @@ impl Items {
     /// The continuation chunk that follows a chunk of an item, or `NONE` after the last one.
     pub(crate) fn next_continuation(&self, head: ItemHandle, chunk: ItemHandle) -> ItemHandle {
         if chunk == head {
-            let chunk = self.memory.at(head);
+            let chunk = self.chunk(head);
             ItemHeader::read(chunk).first_continuation(chunk)
         } else {
-            item::continuation_next(self.memory.chunk_header(chunk))
+            item::continuation_next(self.memory().chunk_header(chunk))
         }
     }
 }

@@ -15,7 +15,6 @@ use larder_base::time::{Expiry, Now};
 use crate::item;
 use crate::item::{ItemHeader, State, ValueForm};
 use crate::memory::arena::ItemHandle;
-use crate::memory::slab::Slabs;
 use crate::shard::{AllocError, FoundItem, Shard};
 
 /// What happened to an item that was rewritten. Its old handle is invalid in both cases.
@@ -40,21 +39,17 @@ impl Shard {
         form: ValueForm,
         now: Now,
     ) -> Result<Rewritten, AllocError> {
-        let chunk = self.items.memory.at(old);
+        let chunk = self.items.chunk(old);
         let mut spec = ItemHeader::read(chunk).spec(chunk);
         spec.value_size = crate::value_size(value);
         spec.with_expiry = spec.expiry != Expiry::NEVER || !self.evicts();
-        if form == ValueForm::Compressed && !self.items.common.classes.stays_in_one_chunk(&spec) {
+        if form == ValueForm::Compressed && !self.items.classes().stays_in_one_chunk(&spec) {
             return Err(AllocError::TooLarge);
         }
         if let ValueForm::OnFlash(_) = form
-            && let Some(chunk_class) = self.items.common.classes.chunk_class_for(&spec)
+            && let Some(chunk_class) = self.items.classes().chunk_class_for(&spec)
         {
-            self.reserve_chunk(
-                chunk_class,
-                Slabs::chunk_class_of(&self.items.memory, old),
-                now,
-            )?;
+            self.reserve_chunk(chunk_class, self.items.chunk_class_of(old), now)?;
         }
         let handle = self.build(&spec, key, value, now)?;
         // The shard has been locked throughout, so an item with this key is the same one, wherever it is now.
@@ -74,7 +69,7 @@ impl Shard {
         form: ValueForm,
         now: Now,
     ) {
-        let chunk = self.items.memory.item_header_mut(handle);
+        let chunk = self.items.header_mut(handle);
         item::copy_state(chunk, &current.header);
         item::set_state(
             chunk,
@@ -98,9 +93,9 @@ impl Shard {
         form: ValueForm,
         now: Now,
     ) -> Result<Rewritten, AllocError> {
-        let queue = ItemHeader::read(self.items.memory.at(old)).queue();
+        let queue = self.items.header(old).queue();
         let rewritten =
-            self.replace_value(old, key, self.items.common.hash(key), value, form, now)?;
+            self.replace_value(old, key, self.items.common().hash(key), value, form, now)?;
         if let Rewritten::Moved(handle) = rewritten {
             self.change_queue(handle, queue);
         }

@@ -97,14 +97,14 @@ impl Shard {
         let mut progress = Progress::More;
         while progress.has_more() && bucket_count + handles.len() < STEP_COUNT {
             progress = self.items.scan_bucket(cursor, |handle| {
-                self.items.memory.arena().prefetch_key(handle);
+                self.items.memory().arena().prefetch_key(handle);
                 handles.push(handle);
             });
             bucket_count += 1;
         }
         let mut stamps = Vec::with_capacity(handles.len());
         for handle in handles {
-            let chunk = self.items.memory.at(handle);
+            let chunk = self.items.chunk(handle);
             let header = ItemHeader::read(chunk);
             let stamp = self.items.stamp_of(&header);
             if serials.contains(&stamp.serial) && self.is_served(handle, &header, now) {

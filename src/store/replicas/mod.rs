@@ -180,7 +180,7 @@ impl Store {
             return false;
         };
         shard.clear_mark(found.handle);
-        if shard.is_flushed(shard.items.memory.at(found.handle)) {
+        if shard.is_flushed(shard.items.chunk(found.handle)) {
             shard.restamp(found.handle);
         }
         true
@@ -226,11 +226,11 @@ impl Shard {
     pub(super) fn restamp(&mut self, handle: ItemHandle) {
         self.clear_mark(handle);
         let sequence = self.items.next_sequence();
-        item::set_sequence(self.items.memory.item_header_mut(handle), sequence);
+        item::set_sequence(self.items.header_mut(handle), sequence);
     }
 
     fn clear_mark(&mut self, handle: ItemHandle) {
-        let chunk = self.items.memory.item_header_mut(handle);
+        let chunk = self.items.header_mut(handle);
         self.replicas.linked -= u64::from(ItemHeader::read(chunk).is_replica());
         item::set_replica(chunk, false);
     }
@@ -242,7 +242,7 @@ impl Shard {
             && !key.bytes.is_empty()
             && let Some(found) = self.items.find(key.bytes, key.hash.0)
         {
-            item::set_replica(self.items.memory.item_header_mut(found.handle), true);
+            item::set_replica(self.items.header_mut(found.handle), true);
             self.replicas.linked += 1;
         }
     }
@@ -256,7 +256,7 @@ impl Shard {
 
     /// Whether a linked item is live. Unlike for [`Self::is_dead`], an item in its grace period is not.
     fn is_served(&self, handle: ItemHandle, header: &ItemHeader, now: Now) -> bool {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         !header.expiry(chunk).is_past(now)
             && !self.is_flushed(chunk)
             && !self.items.is_lost(handle, header)
@@ -267,10 +267,10 @@ impl Shard {
         for chunk_class in self.items.chunk_class_ids() {
             // The pages are listed first, because freeing a large value can release any of them.
             let mut pages = Vec::new();
-            let mut page = self.items.slabs.oldest_page(chunk_class);
+            let mut page = self.items.slabs().oldest_page(chunk_class);
             while !page.is_none() {
                 pages.push(page);
-                page = Slabs::newer_page(&self.items.memory, page);
+                page = Slabs::newer_page(self.items.memory(), page);
             }
             for page in pages {
                 if self.replicas.linked == 0 {
@@ -286,18 +286,20 @@ impl Shard {
     fn free_replicas_in(&mut self, page: PageId) {
         let mut replicas = Vec::new();
         for handle in self.items.used_chunks(page) {
-            if item::linked_item(&self.items.memory, handle)
+            if self
+                .items
+                .linked_item(handle)
                 .is_some_and(|header| header.is_replica())
             {
                 let hash = self.items.hash_at(handle);
-                self.items.index.prefetch_line(hash);
+                self.items.index().prefetch_line(hash);
                 replicas.push((hash, handle));
             }
         }
         for (hash, handle) in replicas {
             let slot = self.items.slot_of(hash, handle);
             self.items
-                .index
+                .index_mut()
                 .remove(hash, slot.expect("a linked item is in the index"));
             self.unlink(handle);
         }

@@ -93,11 +93,11 @@ impl Shard {
     fn used_size(&self) -> u64 {
         let chunks = self.items.chunk_class_ids().map(|chunk_class| {
             let size = self.items.chunk_size(chunk_class);
-            self.items.slabs.chunk_class(chunk_class).used * size as u64
+            self.items.pages_of(chunk_class).used * size as u64
         });
         chunks.sum::<u64>()
             + self.compression.saved_bytes()
-            + self.items.index.len() as u64 * u64::from(INDEX_SIZE)
+            + self.items.index().len() as u64 * u64::from(INDEX_SIZE)
     }
 
     /// Records an access to a sampled key. Call it after the operation.
@@ -129,13 +129,13 @@ impl Shard {
     #[inline(never)]
     pub(super) fn record_prefetched_read(&mut self, key: &HashedKey<'_>) {
         if self.sampling.has_room() {
-            let handle = self.items.index.at(key.seen_at);
+            let handle = self.items.index().at(key.seen_at);
             self.record_item_access(key.hash, handle, AccessKind::Read);
         }
     }
 
     fn record_item_access(&mut self, hash: KeyHash, handle: ItemHandle, kind: AccessKind) {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let header = ItemHeader::read(chunk);
         let expiry = header.expiry(chunk);
         let saved = header.plain_size(chunk) - header.stored_size(chunk);

@@ -483,7 +483,7 @@ impl Shard {
         self.items
             .scan_bucket(cursor, |handle| handles.push(handle));
         for handle in handles {
-            let chunk = self.items.memory.at(handle);
+            let chunk = self.items.chunk(handle);
             let header = ItemHeader::read(chunk);
             let expiry_s = header.expiry(chunk).uptime_s();
             if expiry_s <= FIRST_UPTIME_S
@@ -492,7 +492,7 @@ impl Shard {
                 continue;
             }
             let expiry = Expiry::at(expiry_s.saturating_sub(by_s).max(FIRST_UPTIME_S));
-            let hash = self.items.common.hash(header.key(chunk));
+            let hash = self.items.common().hash(header.key(chunk));
             // Cannot fail: the item already has an expiry field, so no memory is needed.
             let _ = self.touch(handle, hash, expiry, None, now);
         }

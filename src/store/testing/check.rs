@@ -20,15 +20,16 @@ impl Shard {
         let mut flushed_replicas = 0;
         let mut compressed = 0;
         let mut saved = 0;
-        let mut census = CompressedCensus::new(self.items.common.classes.max());
-        for (chunk_class, queues) in self.items.chunk_class_ids().zip(self.items.queues.iter()) {
+        let mut census = CompressedCensus::new(self.items.classes().max());
+        for chunk_class in self.items.chunk_class_ids() {
+            let queues = self.items.queues(chunk_class);
             let mut requested = 0;
             for queue in Queue::ALL {
                 let mut count = 0;
                 let mut before = ItemHandle::NONE;
                 let mut handle = queues.head(queue);
                 while !handle.is_none() {
-                    let chunk = self.items.memory.at(handle);
+                    let chunk = self.items.chunk(handle);
                     let header = ItemHeader::read(chunk);
                     assert_eq!(item::kind_of(chunk), ChunkKind::Linked);
                     assert_eq!(header.queue(), queue);
@@ -37,10 +38,7 @@ impl Shard {
                         assert_eq!(self.entry_queue.of(expiry, Uptime::MIN), queue);
                     }
                     assert_eq!(header.prev, before);
-                    assert_eq!(
-                        Slabs::chunk_class_of(&self.items.memory, handle),
-                        chunk_class
-                    );
+                    assert_eq!(self.items.chunk_class_of(handle), chunk_class);
                     assert!(queued.insert(handle), "an item is queued twice");
                     let size = self.items.logical_size(&header, chunk);
                     requested += size;
@@ -73,12 +71,12 @@ impl Shard {
             }
             assert_eq!(self.stats[chunk_class].mem_requested, requested);
         }
-        assert_eq!(queued.len(), self.items.index.len());
+        assert_eq!(queued.len(), self.items.index().len());
         assert_eq!(self.flushes.unfreed_items(), flushed);
         assert_eq!(self.compression.item_count(), compressed);
         assert_eq!(self.compression.saved_bytes(), saved);
         self.check_replica_counts(replicas, flushed_replicas);
-        for class in 0..=self.items.common.classes.max() {
+        for class in 0..=self.items.classes().max() {
             assert_eq!(self.compression.census().owned(class), census.owned(class));
             assert_eq!(
                 self.compression.census().hosted(class),
@@ -89,27 +87,24 @@ impl Shard {
     }
 
     fn check_continuations(&self, head: ItemHandle) {
-        let chunk = self.items.memory.at(head);
+        let chunk = self.items.chunk(head);
         let header = ItemHeader::read(chunk);
-        let chunk_class = Slabs::chunk_class_of(&self.items.memory, head);
+        let chunk_class = self.items.chunk_class_of(head);
         let mut capacity = header.inline_size();
         let mut before = head;
         let mut continuation = header.first_continuation(chunk);
         while !continuation.is_none() {
-            let chunk = self.items.memory.at(continuation);
+            let chunk = self.items.chunk(continuation);
             assert_eq!(item::kind_of(chunk), ChunkKind::Continuation);
             assert_eq!(item::continuation_prev(chunk), before);
             assert_eq!(item::continuation_head(chunk), head);
-            let own = Slabs::chunk_class_of(&self.items.memory, continuation);
-            assert_eq!(
-                self.items.common.classes.chunk_class(own).queued_in,
-                chunk_class
-            );
+            let own = self.items.chunk_class_of(continuation);
+            assert_eq!(self.items.classes().chunk_class(own).queued_in, chunk_class);
             capacity += self.items.room_of(continuation);
             before = continuation;
             continuation = item::continuation_next(chunk);
         }
-        assert!(capacity >= header.stored_size(self.items.memory.at(head)) as usize);
+        assert!(capacity >= header.stored_size(self.items.chunk(head)) as usize);
     }
 
     fn check_pages(&self) {
@@ -117,28 +112,28 @@ impl Shard {
             let mut pages = 0;
             let mut used = 0;
             let mut free = 0;
-            let mut page = self.items.slabs.newest_page(chunk_class);
+            let mut page = self.items.slabs().newest_page(chunk_class);
             while !page.is_none() {
                 let mut here = 0;
-                let mut chunks = self.items.slabs.chunks_of(&self.items.memory, page);
-                while let Some(handle) = chunks.next(&self.items.memory) {
-                    if item::kind_of(self.items.memory.chunk_header(handle)) != ChunkKind::Free {
+                let mut chunks = self.items.chunks_of(page);
+                while let Some(handle) = chunks.next(self.items.memory()) {
+                    if self.items.kind_of(handle) != ChunkKind::Free {
                         here += 1;
                     }
                 }
-                assert_eq!(here, Slabs::used_in(&self.items.memory, page));
-                let is_closed = self.items.slabs.is_closed(&self.items.memory, page);
+                assert_eq!(here, Slabs::used_in(self.items.memory(), page));
+                let is_closed = self.items.slabs().is_closed(self.items.memory(), page);
                 assert_eq!(is_closed, self.evacuated_page() == Some(page));
                 if !is_closed {
-                    free += u64::from(self.items.slabs.chunk_class(chunk_class).capacity - here);
+                    free += u64::from(self.items.pages_of(chunk_class).capacity - here);
                 }
                 used += u64::from(here);
                 pages += 1;
-                page = Slabs::older_page(&self.items.memory, page);
+                page = Slabs::older_page(self.items.memory(), page);
             }
-            assert_eq!(pages, self.items.slabs.chunk_class(chunk_class).pages);
-            assert_eq!(used, self.items.slabs.chunk_class(chunk_class).used);
-            assert_eq!(free, self.items.slabs.free_chunks(chunk_class));
+            assert_eq!(pages, self.items.pages_of(chunk_class).pages);
+            assert_eq!(used, self.items.pages_of(chunk_class).used);
+            assert_eq!(free, self.items.slabs().free_chunks(chunk_class));
         }
     }
 }

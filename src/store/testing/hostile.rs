@@ -16,7 +16,6 @@ use crate::item;
 use crate::item::{ChunkKind, State, ValueForm};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
-use crate::memory::slab::Slabs;
 use crate::ops::rewrite::Rewritten;
 use crate::shard::{FoundItem, Shard};
 use crate::slot::Exempt;
@@ -82,15 +81,15 @@ impl Shard {
             return;
         };
         hostile.allocations += 1;
-        let draw = self.items.common.hash(&hostile.allocations.to_le_bytes()) % 8;
+        let draw = self.items.common().hash(&hostile.allocations.to_le_bytes()) % 8;
         if let Some(found) = self
             .items
-            .find(&hostile.key, self.items.common.hash(&hostile.key))
-            && item::kind_of(self.items.memory.at(found.handle)) == ChunkKind::Linked
+            .find(&hostile.key, self.items.common().hash(&hostile.key))
+            && item::kind_of(self.items.chunk(found.handle)) == ChunkKind::Linked
             && !found.header.has(State::PINNED)
-            && !self.is_dead(&found.header, self.items.memory.at(found.handle), now)
+            && !self.is_dead(&found.header, self.items.chunk(found.handle), now)
         {
-            let chunk_class = Slabs::chunk_class_of(&self.items.memory, found.handle);
+            let chunk_class = self.items.chunk_class_of(found.handle);
             let counts = &mut hostile.interferences;
             match draw {
                 0..3 => {
@@ -112,9 +111,7 @@ impl Shard {
 
     /// Returns whether the item was compressed.
     fn compress_now(&mut self, found: &FoundItem, key: &[u8], now: Now) -> bool {
-        let value = found
-            .header
-            .inline_value(self.items.memory.at(found.handle));
+        let value = found.header.inline_value(self.items.chunk(found.handle));
         let Some(dictionary) = self.compression.dictionaries().get(0) else {
             return false;
         };
@@ -137,13 +134,9 @@ impl Shard {
     }
 
     fn poison_if_free(&mut self, handle: ItemHandle, chunk_class: ChunkClassId) {
-        if self
-            .items
-            .slabs
-            .is_chunk(&self.items.memory, handle, chunk_class)
-            && item::kind_of(self.items.memory.chunk_header(handle)) == ChunkKind::Free
+        if self.items.is_chunk(handle, chunk_class) && self.items.kind_of(handle) == ChunkKind::Free
         {
-            self.items.memory.at_mut(handle)[FREE_LINK_SIZE..].fill(0xa5);
+            self.items.chunk_mut(handle)[FREE_LINK_SIZE..].fill(0xa5);
         }
     }
 }

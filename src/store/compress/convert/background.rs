@@ -21,7 +21,6 @@ use super::small::CopiedItem;
 use crate::Store;
 use crate::compress::codec::lz4::Effort;
 use crate::compress::state::{COMPRESSOR, CompressionState, Compressor, SIZES};
-use crate::item;
 use crate::item::{ChunkKind, Flag, ItemHeader, State};
 use crate::maintenance::share::ShardShare;
 use crate::memory::arena::ItemHandle;
@@ -154,7 +153,7 @@ impl Shard {
         let size_max = state.size_max();
         let mut batch = Batch::default();
         let mut visited = 0;
-        let classes = &self.items.common.classes;
+        let classes = self.items.classes();
         let has_dictionary = state.current.load().is_some();
         let first = if has_dictionary {
             ChunkClassId::FIRST
@@ -164,8 +163,12 @@ impl Shard {
         };
         for _ in self.items.chunk_class_ids().filter(|id| *id >= first) {
             let chunk_class = self.compression.next_cold_class.max(first);
-            self.compression.next_cold_class = self.items.queues.next_wrapping(chunk_class);
-            if self.items.slabs.chunk_class(chunk_class).used == 0 {
+            self.compression.next_cold_class = self
+                .items
+                .classes()
+                .chunk_classes()
+                .next_wrapping(chunk_class);
+            if self.items.pages_of(chunk_class).used == 0 {
                 continue;
             }
             loop {
@@ -176,7 +179,7 @@ impl Shard {
                     break;
                 };
                 visited += 1;
-                let chunk = self.items.memory.at(handle);
+                let chunk = self.items.chunk(handle);
                 let header = ItemHeader::read(chunk);
                 if header.is(Flag::ACTIVE) || self.compression.is_skipped(&header) {
                     continue;
@@ -204,11 +207,8 @@ impl Shard {
 
     /// The next item of a chunk class that has become cold.
     fn visit_next_cold(&mut self, chunk_class: ChunkClassId) -> Option<ItemHandle> {
-        let cold_queues = self.policy.cold_queues();
-        let queues = &mut self.items.queues[chunk_class];
-        cold_queues
-            .iter()
-            .find_map(|queue| queues.visit_next(&self.items.memory, *queue))
+        let mut cold_queues = self.policy.cold_queues().iter();
+        cold_queues.find_map(|queue| self.items.visit_next(chunk_class, *queue))
     }
 }
 
@@ -216,7 +216,7 @@ impl Items {
     /// Whether `handle` is an item of this chunk class. Accepts a stale handle whose chunk or page has been reused.
     pub(crate) fn is_linked_item(&self, handle: ItemHandle, chunk_class: ChunkClassId) -> bool {
         !handle.is_none()
-            && self.slabs.is_chunk(&self.memory, handle, chunk_class)
-            && item::kind_of(self.memory.chunk_header(handle)) == ChunkKind::Linked
+            && self.is_chunk(handle, chunk_class)
+            && self.kind_of(handle) == ChunkKind::Linked
     }
 }

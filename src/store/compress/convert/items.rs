@@ -8,7 +8,6 @@ use crate::item::compressed::{PREFIX_SIZE, number_of, size_of};
 use crate::item::{ItemHeader, ItemSpec, Queue, ValueForm};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
-use crate::memory::slab::Slabs;
 use crate::ops::rewrite::Rewritten;
 use crate::shard::{Items, LinkChange, Shard};
 use crate::value_size;
@@ -27,7 +26,7 @@ impl Shard {
             value_size: value_size(compressed.bytes),
             ..*spec
         };
-        let classes = &self.items.common.classes;
+        let classes = self.items.classes();
         let before = classes.chunk_class(chunk_class);
         let is_smaller =
             |id| before.chunked || classes.chunk_class(id).chunk_size < before.chunk_size;
@@ -45,7 +44,7 @@ impl Shard {
         } else {
             self.compression.census.remove(&entry);
         }
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let header = ItemHeader::read(chunk);
         let compression = &mut self.compression;
         let Some(layout) = header.block_layout(chunk) else {
@@ -72,12 +71,12 @@ impl Shard {
 
     /// Stores a small compressed value uncompressed, if there is memory for it.
     pub(crate) fn decompress_item(&mut self, key: &[u8], now: Now) {
-        let hash = self.items.common.hash(key);
+        let hash = self.items.common().hash(key);
         // The item may have been evicted to make room for one that was decompressed before it.
         let Some(old) = self.items.find(key, hash) else {
             return;
         };
-        if self.is_dead(&old.header, self.items.memory.at(old.handle), now) {
+        if self.is_dead(&old.header, self.items.chunk(old.handle), now) {
             return self.free_expired(hash, old);
         }
         let mut value = Vec::new();
@@ -91,7 +90,7 @@ impl Shard {
 
     /// Whether a restored compressed item has a valid prefix, and any dictionary that it needs is installed.
     pub(crate) fn can_decompress(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         if let Some(layout) = header.block_layout(chunk) {
             return layout.is_valid(header.stored_size(chunk));
         }
@@ -106,10 +105,10 @@ impl Items {
     /// Describes a compressed item for the per-class stats of compression.
     #[inline(always)]
     pub(crate) fn census_entry(&self, handle: ItemHandle) -> CensusEntry {
-        let chunk = self.memory.at(handle);
+        let chunk = self.chunk(handle);
         let header = ItemHeader::read(chunk);
-        let classes = &self.common.classes;
-        let host = classes.chunk_class(Slabs::chunk_class_of(&self.memory, handle));
+        let classes = self.classes();
+        let host = classes.chunk_class(self.chunk_class_of(handle));
         let logical_size = self.logical_size(&header, chunk);
         CensusEntry {
             class: classes.class_of(logical_size),

@@ -14,7 +14,6 @@ use crate::compress::state::ShardCompression;
 use crate::item::{ItemHeader, State};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
-use crate::memory::slab::Slabs;
 use crate::shard::Shard;
 
 /// Reads within one counting period that make a value popular. They cost several times as much as decompressing the
@@ -83,9 +82,9 @@ impl Shard {
     /// Counts a client's read of a compressed value.
     #[inline(never)]
     pub(crate) fn count_compressed_read(&mut self, handle: ItemHandle) {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let size = ItemHeader::read(chunk).plain_size(chunk);
-        let chunk_class = || Slabs::chunk_class_of(&self.items.memory, handle);
+        let chunk_class = || self.items.chunk_class_of(handle);
         self.compression.reads.count(handle, size, chunk_class);
     }
 
@@ -100,7 +99,7 @@ impl Shard {
             if !self.items.is_linked_item(handle, chunk_class) {
                 continue;
             }
-            let chunk = self.items.memory.at(handle);
+            let chunk = self.items.chunk(handle);
             let header = ItemHeader::read(chunk);
             if header.has(State::COMPRESSED) {
                 let key = header.key(chunk).to_vec();

@@ -67,7 +67,7 @@ fn bit_of(sequence: u32) -> u32 {
 
 impl Shard {
     pub(super) fn skip_compression_of(&mut self, sequence: u32) {
-        let shard_memory = self.items.common.memory_per_shard();
+        let shard_memory = self.items.common().memory_per_shard();
         let marks = &mut self.compression.skip_marks;
         marks.insert(sequence, shard_memory);
     }

@@ -8,7 +8,6 @@ use crate::compress::codec::lz4::Effort;
 use crate::compress::state::Compressed;
 use crate::item::{ItemHeader, ValueForm};
 use crate::memory::arena::ItemHandle;
-use crate::memory::slab::Slabs;
 use crate::shard::Shard;
 
 /// An item that was copied out, so that it can be compressed while its shard is unlocked.
@@ -45,7 +44,7 @@ impl Store {
 
 impl Shard {
     pub(crate) fn copy_item(&self, handle: ItemHandle, header: &ItemHeader) -> CopiedItem {
-        let chunk = self.items.memory.at(handle);
+        let chunk = self.items.chunk(handle);
         let mut bytes = Vec::with_capacity(header.key_size() + header.plain_size(chunk) as usize);
         bytes.extend_from_slice(header.key(chunk));
         self.read_value(handle, header, &mut bytes);
@@ -61,8 +60,8 @@ impl Shard {
         let Some(found) = self.find_source(source, now) else {
             return;
         };
-        let spec = found.header.spec(self.items.memory.at(found.handle));
-        let chunk_class = Slabs::chunk_class_of(&self.items.memory, found.handle);
+        let spec = found.header.spec(self.items.chunk(found.handle));
+        let chunk_class = self.items.chunk_class_of(found.handle);
         if found.header.is_convertible() && self.accepts_compressed(&spec, chunk_class, compressed)
         {
             let key = source.key.bytes;

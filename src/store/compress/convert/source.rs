@@ -21,7 +21,7 @@ impl Shard {
     pub(super) fn find_convertible(&self, key: &HashedKey<'_>, now: Now) -> Option<FoundItem> {
         self.items.find(key.bytes, key.hash.0).filter(|found| {
             !found.header.has(State::ON_FLASH)
-                && !self.is_dead(&found.header, self.items.memory.at(found.handle), now)
+                && !self.is_dead(&found.header, self.items.chunk(found.handle), now)
         })
     }
 

@@ -82,7 +82,7 @@ impl Store {
         // Keys are spread evenly, so the first shard stands for all of them.
         let shard = self.slots[0].inspect();
         let sequence = shard.items.sequence();
-        let items = shard.items.index.len() as u64;
+        let items = shard.items.index().len() as u64;
         drop(shard);
         let writes_min = (items / 100).max(PROBE_WRITES_MIN.div_ceil(self.slots.len() as u64));
         if sequence.abs_diff(detector.sequence) < writes_min {

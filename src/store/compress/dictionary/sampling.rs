@@ -125,7 +125,7 @@ impl Store {
             if let Some((handle, header)) = found
                 && let Some(value) = shard.sampled_value(handle, &header)
             {
-                let key = header.key(shard.items.memory.at(handle)).into();
+                let key = header.key(shard.items.chunk(handle)).into();
                 drop(shard);
                 count += 1;
                 size += value.len();
@@ -142,7 +142,7 @@ impl Store {
         let hash = self.common.hash(key);
         let shard = self.slot(KeyHash(hash)).inspect();
         let found = shard.items.find(key, hash)?;
-        let chunk = shard.items.memory.at(found.handle);
+        let chunk = shard.items.chunk(found.handle);
         if shard.flushes.is_due(now) || shard.is_dead(&found.header, chunk, now) {
             return None;
         }
@@ -208,10 +208,10 @@ impl Shard {
         for offset in 0..u64::from(bucket_count) {
             // Use the low bits, because the high ones selected the shard.
             let bucket =
-                ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.items.index.buckets());
+                ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.items.index().buckets());
             let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
-            self.items.index.for_each_in_bucket(bucket, |handle| {
-                let chunk = self.items.memory.at(handle);
+            self.items.index().for_each_in_bucket(bucket, |handle| {
+                let chunk = self.items.chunk(handle);
                 let header = ItemHeader::read(chunk);
                 if !self.is_dead(&header, chunk, now) {
                     visit(handle, header, header.plain_size(chunk) as usize);
@@ -222,7 +222,7 @@ impl Shard {
 
     /// The uncompressed value of an item, if it is in memory and its size is eligible for compression.
     pub(crate) fn sampled_value(&self, handle: ItemHandle, header: &ItemHeader) -> Option<Vec<u8>> {
-        let size = header.plain_size(self.items.memory.at(handle)) as usize;
+        let size = header.plain_size(self.items.chunk(handle)) as usize;
         if header.has(State::ON_FLASH) || !SIZES.contains(&size) {
             return None;
         }

@@ -54,8 +54,8 @@ impl Store {
             let mut shard = slot.lock_without_flush(Exempt::Bookkeeping);
             // Restart background compression, because items that did not shrink with the old dictionary may shrink with
             // the new one.
-            for queues in shard.items.queues.iter_mut() {
-                queues.forget_visits();
+            for id in shard.items.chunk_class_ids() {
+                shard.items.queues_mut(id).forget_visits();
             }
         }
     }
@@ -193,7 +193,7 @@ impl Shard {
     fn decompress_items(&mut self, number: usize, cursor: &mut ScanCursor, now: Now) -> Progress {
         let mut keys = Vec::new();
         let progress = self.items.scan_bucket(cursor, |handle| {
-            let chunk = self.items.memory.at(handle);
+            let chunk = self.items.chunk(handle);
             let header = ItemHeader::read(chunk);
             if header.dictionary_number(chunk) == Some(number) {
                 keys.push(header.key(chunk).to_vec());

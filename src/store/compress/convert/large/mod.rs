@@ -109,7 +109,7 @@ impl Store {
         let mut shard = self.slot(key.hash).lock(now);
         let found = shard.find_convertible(key, now)?;
         let sequence = found.header.sequence;
-        is_wanted(&found.header, shard.items.memory.at(found.handle))
+        is_wanted(&found.header, shard.items.chunk(found.handle))
             .then(|| (SourceItem { key, sequence }, shard.pin_at(found.handle)))
     }
 
@@ -169,7 +169,7 @@ impl Shard {
         let Some(found) = self.find_source(source, now) else {
             return Ok(None);
         };
-        let spec = found.header.spec(self.items.memory.at(found.handle));
+        let spec = found.header.spec(self.items.chunk(found.handle));
         let put = Put {
             client_flags: spec.client_flags,
             expiry: spec.expiry,
@@ -192,8 +192,8 @@ impl Shard {
             return false;
         };
         // A touch changes the expiry and the cas without being a write.
-        let spec = old.header.spec(self.items.memory.at(old.handle));
-        let chunk = self.items.memory.at_mut(self.transfers.upload_head(upload));
+        let spec = old.header.spec(self.items.chunk(old.handle));
+        let chunk = self.items.chunk_mut(self.transfers.upload_head(upload));
         let header = ItemHeader::read(chunk);
         if !header.has_room_for(&spec) {
             return false;

@@ -21,7 +21,7 @@ impl BlockReader {
     /// Returns `None` unless the item has a large compressed value.
     #[inline]
     pub(crate) fn new(shard: &Shard, handle: ItemHandle, header: &ItemHeader) -> Option<Self> {
-        let layout = header.block_layout(shard.items.memory.at(handle))?;
+        let layout = header.block_layout(shard.items.chunk(handle))?;
         let mut position = ReadPosition::at_start(handle, header);
         shard.items.skip_stored(&mut position, LAYOUT_SIZE);
         Some(Self {
