@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::client::connection::requests::FetchedItem;
 use crate::client::connection::server_clock::unix_now;
 use crate::client::key::{Key, key_prefix, shown, with_bytes};
-use crate::client::rebalance::nodes::node_lists;
+use crate::client::node_lists;
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::{StorageCommand, is_key};
 use crate::report::units::parse_duration;

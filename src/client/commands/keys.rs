@@ -11,7 +11,7 @@ use crate::client::connection::passive_read::PassiveRead;
 use crate::client::connection::reply_error;
 use crate::client::connection::server_clock::unix_now;
 use crate::client::key::{Key, key_prefix, shown, with_bytes};
-use crate::client::rebalance::nodes::key_file::KeyTextFile;
+use crate::client::key_file::KeyTextFile;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::archive::ListedItem;
 use crate::protocol::client::{Fields, Reply, is_key};

@@ -5,13 +5,13 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::nodes::node_lists;
 use super::record::RebalanceRecord;
 use super::rules::routes::Routes;
 use super::stored_keys::{self, Inference};
 use crate::client::commands::inspect::monitor::can_watch_mutations;
 use crate::client::connection::reply_error;
 use crate::client::key::{Key, shown};
+use crate::client::node_lists;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::own_keys::is_own_key;

@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use super::nodes::node_lists;
+use crate::client::node_lists;
 use crate::client::{ClientConnection, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::placement::Placement;

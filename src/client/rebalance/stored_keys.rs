@@ -7,9 +7,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
-use super::nodes::node_lists;
 use super::record::{RebalanceRecord, RebalanceStage};
 use crate::client::connection::key_listing::KeyListing;
+use crate::client::node_lists;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::own_keys::is_own_key;

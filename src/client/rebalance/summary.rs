@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::detect_placement::{Certainty, KnownClients};
-use super::nodes::node_lists::Published;
 use crate::client::key::shown;
+use crate::client::node_lists::Published;
 use crate::client::{ClientResult, CommandOutput};
 use crate::cluster::{Node, NodeList};
 use crate::report::units;

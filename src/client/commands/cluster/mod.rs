@@ -14,11 +14,11 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use crate::client::key::{Key, shown};
+use crate::client::node_lists;
+use crate::client::node_lists::{Membership, node_list};
 use crate::client::output::report::{align, help, list_text, number_or_text};
 use crate::client::pair::PairStats;
 use crate::client::rebalance;
-use crate::client::rebalance::nodes::node_lists;
-use crate::client::rebalance::nodes::node_lists::{Membership, node_list};
 use crate::client::rebalance::{RebalanceArgs, Resumed};
 use crate::client::refusing_node::RefusingNode;
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult, CommandOutput};

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use super::key_file::KeyFile;
 use crate::client::connection::server_clock::ServerClock;
 use crate::client::connection::{error_text, reply_error};
+use crate::client::key_file::KeyFile;
 use crate::client::rebalance::rules::channel::{
     CacheNodeInfo, CasUpdate, ListFrom, MigrationItem, MigrationResult, StoreIf,
 };

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 
 use super::change_feed::{Change, Effect};
-use super::key_file::{create, failed, rewind};
+use crate::client::key_file::{create, failed, rewind};
 use crate::client::{ClientError, ClientResult};
 
 /// The most memory that one [`MergedChanges`] takes. The command may share a container with a node, which leaves it a

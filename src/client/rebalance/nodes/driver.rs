@@ -12,11 +12,11 @@ use super::super::detect_placement::{Certainty, KnownClients, sample_requests};
 use super::super::late_clients;
 use super::cache_node::{CacheNode, now};
 use super::change_feed::ChangeFeed;
-use super::node_lists;
-use super::node_lists::Published;
 use super::replication;
 use crate::client::connection::text;
 use crate::client::key::shown;
+use crate::client::node_lists;
+use crate::client::node_lists::Published;
 use crate::client::rebalance::record::RebalanceRecord;
 use crate::client::rebalance::rules::channel::{
     ClusterRequest, FlushResult, NodeIndex, PublishState, RequestChannel,

@@ -6,7 +6,7 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::node_lists;
+use crate::client::node_lists;
 use crate::client::rebalance::replicas::ReplicationRules;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::cluster::Node;

@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::iterator::Signals;
 
-use crate::client::rebalance::nodes::node_lists;
+use crate::client::node_lists;
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::cluster::replication::CopyRule;
 use crate::cluster::{Node, NodeList};

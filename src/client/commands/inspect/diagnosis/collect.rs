@@ -3,7 +3,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::client::rebalance::nodes::node_lists;
+use crate::client::node_lists;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::cluster::NodeList;
 use crate::diagnosis::{CoverageGap, ServerMetrics};
