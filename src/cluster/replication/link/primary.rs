@@ -121,7 +121,7 @@ pub(crate) struct Primary<C> {
     /// When the nodes last had all of each other's changes.
     pub(crate) synced_at: Option<Duration>,
     /// The recovery is over, and the changes that clients made on the peer have arrived.
-    pub(crate) has_failed_back: bool,
+    pub(crate) has_items_back: bool,
     backlog: Backlog,
     outage: Outage,
     /// When the peer's last batch was applied.
@@ -168,7 +168,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             resume_at: Duration::ZERO,
             sent_at: Duration::ZERO,
             synced_at: None,
-            has_failed_back: false,
+            has_items_back: false,
             backlog: Backlog::None,
             outage: Outage::default(),
             applied_at: None,
@@ -621,7 +621,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             Phase::Resync(_) if delivered.ends_scan => session.phase = Phase::Streaming,
             Phase::Recovery | Phase::Failback | Phase::Resync(_) | Phase::Streaming => {}
         }
-        self.has_failed_back |= session.phase != Phase::Recovery && batch.is_drained;
+        self.has_items_back |= session.phase != Phase::Recovery && batch.is_drained;
         let is_drained = batch.is_drained && turn.batch.is_drained;
         if is_drained && session.phase == Phase::Streaming {
             self.synced_at = Some(self.sent_at);
@@ -720,7 +720,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         match value {
             Some(value) if !is_blocked => {
                 // A node that has started empty recovers the items of a failover as changes.
-                let is_recovering = !self.has_failed_back && cx.node.file.is_none();
+                let is_recovering = !self.has_items_back && cx.node.file.is_none();
                 self.recovered_count += u64::from(is_recovering && cx.items.stamp(key).is_none());
                 cx.items.write(key, value, Mark::None, Cause::Change);
             }

@@ -14,7 +14,8 @@
 //! | `Denied` | all | refused | no | `Recovering` once the denial ends |
 //! | `Provisional` | cluster | run | yes | `Recovering` if a rebalance begins, or it has peers and none is running |
 //! | `AwaitingStandby` | primary | wait, even deletes | no | `Recovering` once the standby answers |
-//! | | | | | `Serving` if the standby has been reported down for 2 s, or unseen for 40 s |
+//! | | | | | `Serving` if the standby has been reported down for 2 s |
+//! | | | | | `Serving` if nobody has reported it up for 40 s, or for 90 s while it is running |
 //! | | | | | `Serving` if the previous process was already serving without the standby |
 //! | `FailingBack` | primary | run | no | `Serving` once the changes of the failover have been applied |
 //! | `AwaitingPrimary` | standby | refused | no | `Recovering` or `LateSync` if items come in the first 30 s |
@@ -22,6 +23,15 @@
 //! | `LateSync` | standby | wait | yes | `Serving` once it has a complete copy |
 //! | | | | | `AwaitingPrimary` if the items stop coming, or the 30 s are over |
 //! | `Serving` | all | run | yes | on a primary, `FailingBack` after a failover or a long stall |
+//!
+//! Here, *primary* is a role in a pair. In `link/`, it is the end of any link that owns the keys.
+//!
+//! | Question | Who asks | Answer |
+//! |---|---|---|
+//! | May clients come? | health checks | [`Replication::is_ready`] |
+//! | May another node stop? | the notification of systemd | [`Replication::is_ready_unless_refusing`] |
+//! | Do clients reach this node? | its peers | [`Replication::is_serving`] |
+//! | Have the first items arrived? | saved links, `decide` | [`Replication::has_finished_startup`] |
 //!
 //! One tick takes all transitions whose conditions hold, so a node can skip a state. The *startup* is finished once no
 //! peer delays it: see [`PeerView::delays_startup`], and [`primary::awaits_standby`] for a primary.

@@ -73,7 +73,7 @@ impl PeerView {
 
         let primary = ends.primary.lock();
         let contact = primary.contact;
-        let has_own_items = primary.has_failed_back || !has_keys(Role::Primary);
+        let has_own_items = primary.has_items_back || !has_keys(Role::Primary);
         let is_failing_back = primary.is_failing_back();
         let is_denying = primary.is_denied();
         let denied_at = primary.denied_at;
