@@ -14,25 +14,14 @@ pub(crate) struct Chain {
 }
 
 impl Chain {
-    /// Ignores intermediates that have already expired, because some chains carry an obsolete cross-signature. The
-    /// exception is the issuer of the first certificate, if the chain has no valid copy of it. Returns `None` if the
-    /// first certificate cannot be read.
+    /// Ignores intermediates that have already expired, because some chains carry an obsolete cross-signature. Returns
+    /// `None` if the first certificate cannot be read.
     pub(crate) fn new(certificates: Certificates, now_unix_s: i64) -> Option<Self> {
-        let leaf = Certificate::parse(certificates.first()?).ok()?;
-        let own = leaf.validity().ok()?;
-        let others = certificates[1..].iter().filter_map(|der| {
-            let certificate = Certificate::parse(der).ok()?;
-            Some((certificate.validity().ok()?, certificate))
-        });
-        let others: Vec<_> = others.collect();
-        let issuers = others
-            .iter()
-            .filter(|(_, it)| leaf.is_issued_by(it) && !it.is_issued_by(it));
-        let issuer_end = issuers.map(|(it, _)| it.not_after_unix_s).max();
-        let (mut counted, expired): (Vec<Validity>, Vec<_>) =
-            others.iter().map(|(it, _)| *it).partition(|it| {
-                it.not_after_unix_s >= now_unix_s || Some(it.not_after_unix_s) == issuer_end
-            });
+        let read = |der: &[u8]| Certificate::parse(der).ok()?.validity().ok();
+        let own = read(certificates.first()?)?;
+        let intermediates = certificates[1..].iter().filter_map(|der| read(der));
+        let (mut counted, expired): (Vec<_>, Vec<_>) =
+            intermediates.partition(|it| it.not_after_unix_s >= now_unix_s);
         counted.insert(0, own);
         Some(Self {
             validity: *counted.iter().min_by_key(|it| it.not_after_unix_s)?,
@@ -55,6 +44,11 @@ impl Chain {
         (self.valid_from_unix_s..self.validity.not_after_unix_s).contains(&unix_s)
     }
 
+    /// Clients may need that intermediate, so such a chain is no replacement while the other one works.
+    pub(crate) const fn adds_expired_intermediate_to(&self, other: &Self) -> bool {
+        self.has_expired_intermediate && !other.has_expired_intermediate
+    }
+
     pub(super) const fn has_expired_intermediate(&self) -> bool {
         self.has_expired_intermediate
     }
@@ -70,54 +64,24 @@ impl PartialEq for Chain {
 pub(crate) mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
-    use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
+    use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
 
     pub(crate) const DAY_S: i64 = 86_400;
 
-    /// A chain of certificates with these first and last days, each issued by the next, loaded today.
+    /// A chain of certificates with these first and last days, loaded today.
     pub(crate) fn chain(days: &[(i64, i64)], today: i64) -> Chain {
-        let certificates = (0..)
-            .zip(days)
-            .map(|(name, &days)| certificate(name, days).into());
-        Chain::new(certificates.collect(), today * DAY_S).unwrap()
-    }
-
-    /// Its issuer has the next higher number as its name.
-    fn certificate(name: u8, (from, to): (i64, i64)) -> Vec<u8> {
         let date =
             |day: i64| (UNIX_EPOCH + Duration::from_secs((day * DAY_S).unsigned_abs())).into();
-        let params = |name: u8| {
+        let certificate = |&(from, to): &(i64, i64)| {
             let mut params = CertificateParams::default();
-            let subject = &mut params.distinguished_name;
-            subject.push(DnType::CommonName, name.to_string());
             params.not_before = date(from);
             params.not_after = date(to);
-            params
+            let key = KeyPair::generate().unwrap();
+            params.self_signed(&key).unwrap().der().clone()
         };
-        let key = KeyPair::generate().unwrap();
-        let issuer = Issuer::new(params(name + 1), &key);
-        params(name)
-            .signed_by(&key, &issuer)
-            .unwrap()
-            .der()
-            .to_vec()
-    }
-
-    #[test]
-    fn an_expired_issuer_counts_unless_the_chain_has_a_valid_copy() {
-        let mut certificates = vec![
-            certificate(0, (10, 100)).into(),
-            certificate(1, (0, 40)).into(),
-        ];
-        let is_valid = |certificates: &[_]| {
-            let chain = Chain::new(certificates.to_vec(), 50 * DAY_S);
-            chain.unwrap().is_valid_at(50 * DAY_S)
-        };
-        assert!(!is_valid(&certificates));
-        certificates.push(certificate(1, (0, 999)).into());
-        assert!(is_valid(&certificates));
+        Chain::new(days.iter().map(certificate).collect(), today * DAY_S).unwrap()
     }
 
     #[test]

@@ -16,7 +16,6 @@ pub(crate) struct Validity {
 }
 
 pub(super) struct Certificate<'a> {
-    issuer: AnyRef<'a>,
     validity: AnyRef<'a>,
     subject: AnyRef<'a>,
     public_key: AnyRef<'a>,
@@ -32,16 +31,10 @@ impl<'a> Certificate<'a> {
             .is_some_and(|first| first.tag().is_context_specific());
         let at = |index| element(&signed, index + usize::from(has_version));
         Ok(Self {
-            issuer: at(2)?,
             validity: at(3)?,
             subject: at(4)?,
             public_key: at(5)?,
         })
-    }
-
-    /// Compares only the names.
-    pub(super) fn is_issued_by(&self, other: &Self) -> bool {
-        self.issuer == other.subject
     }
 
     pub(super) fn validity(&self) -> Result<Validity> {

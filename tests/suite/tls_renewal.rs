@@ -131,6 +131,21 @@ fn with_auto_reload_any_valid_change_is_loaded() {
 }
 
 #[test]
+fn with_auto_reload_a_chain_with_an_expired_intermediate_waits() {
+    let authority = Authority::new();
+    let server = Server::start(&["-Z", "-o", &authority.words(), "--ssl-auto-reload"]);
+    authority.sign_for("intermediate", Duration::ZERO);
+    await_polls();
+    let chain =
+        ["server", "intermediate"].map(|name| fs::read(authority.path(name, "pem")).unwrap());
+    fs::write(authority.path("server", "pem"), chain.concat()).unwrap();
+    await_polls();
+    let mut stream = connect(&authority.client(None), server.address());
+    stream.conn.complete_io(&mut stream.sock).unwrap();
+    assert_eq!(stream.conn.peer_certificates().unwrap().len(), 1);
+}
+
+#[test]
 fn with_auto_reload_a_new_ca_alone_is_loaded() {
     let authority = Authority::new();
     authority.sign("shop");

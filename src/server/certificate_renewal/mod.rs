@@ -77,7 +77,7 @@ impl ListenerRenewal {
             new.is_valid_at(now_unix_s)
                 && (is_expiring && is_renewed(&current.chain, new, now_unix_s)
                     || self.peers.is_lost() && self.peers.verifies(new)
-                    || self.is_always_due)
+                    || self.is_always_due && !new.adds_expired_intermediate_to(&current.chain))
         };
         let mut warnings = Vec::new();
         let load = || {
