@@ -5,6 +5,7 @@
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{env, fs, thread};
 
 use crate::in_process::InProcess;
@@ -25,7 +26,7 @@ const TOLERANCE: f64 = 1.0;
 const UPDATE: &str = "`UPDATE_GENERATED=1 make check-hit-ratios`";
 
 /// The name of a workload, and a function that measures its hit ratio.
-type Row = (String, Box<dyn Fn() -> io::Result<f64> + Send>);
+type Row = (String, Box<dyn Fn() -> io::Result<f64> + Sync>);
 
 fn rows() -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
@@ -71,12 +72,14 @@ pub(crate) fn compare(only: &str) -> io::Result<Vec<String>> {
         out,
         "\n| hits of the store in process | recorded | now | points |\n|---|---|---|---|"
     )?;
-    for (name, run) in rows() {
-        let mut percent = recorded_for(&recorded, &name);
-        if name.contains(only) {
-            // Compression keeps state per thread, which must not carry over from the previous row.
-            let outcome = thread::Builder::new().spawn(run)?.join();
-            let now = outcome.map_err(|_| io::Error::other("a workload panicked"))?? * 100.0;
+    let rows = rows();
+    let selected = rows.iter().filter(|(name, _)| name.contains(only));
+    let mut measured = measure(&selected.collect::<Vec<_>>())?.into_iter();
+    for (name, _) in &rows {
+        let mut percent = recorded_for(&recorded, name);
+        if name.contains(only)
+            && let Some(now) = measured.next()
+        {
             let (cells, has_failed) = judge(percent, now);
             writeln!(out, "| {name} | {cells} |")?;
             if has_failed {
@@ -104,6 +107,40 @@ pub(crate) fn check(only: &str) -> io::Result<()> {
         )));
     }
     verdict(&compare(only)?)
+}
+
+/// Returns the hit ratios in percent. Runs as many rows at a time as there are cores, because each has its own store.
+fn measure(rows: &[&Row]) -> io::Result<Vec<f64>> {
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let mut done = Vec::new();
+        loop {
+            let at = next.fetch_add(1, Ordering::Relaxed);
+            let Some((_, run)) = rows.get(at) else {
+                return Ok(done);
+            };
+            // Compression keeps state per thread, which must not carry over from the previous row.
+            done.push((at, in_threads(1, run)?[0] * 100.0));
+        }
+    };
+    let mut done = in_threads(thread::available_parallelism()?.get(), &work)?.concat();
+    done.sort_by_key(|(at, _)| *at);
+    Ok(done.into_iter().map(|(_, percent)| percent).collect())
+}
+
+fn in_threads<T: Send>(
+    count: usize,
+    work: &(impl Fn() -> io::Result<T> + Sync),
+) -> io::Result<Vec<T>> {
+    thread::scope(|scope| {
+        let start = |_| thread::Builder::new().spawn_scoped(scope, work);
+        let threads: Vec<_> = (0..count).map(start).collect::<io::Result<_>>()?;
+        let panicked = |_| io::Error::other("a workload panicked");
+        threads
+            .into_iter()
+            .map(|it| it.join().map_err(panicked)?)
+            .collect()
+    })
 }
 
 /// Fails unless the result of [`compare`] is empty.

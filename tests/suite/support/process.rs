@@ -78,14 +78,16 @@ pub(crate) fn test_timeout_s() -> String {
     test_timeout().as_secs().to_string()
 }
 
-/// Waits until `done`. Returns false after the timeout.
+/// Waits until `done`. Returns false after the timeout. It asks less often as the wait gets longer, because many
+/// conditions start a process.
 pub(crate) fn wait_until(mut done: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
     while start.elapsed() < test_timeout() {
         if done() {
             return true;
         }
-        std::thread::sleep(Duration::from_millis(5));
+        let pause = start.elapsed() / 10;
+        std::thread::sleep(pause.clamp(Duration::from_millis(5), Duration::from_millis(100)));
     }
     false
 }
