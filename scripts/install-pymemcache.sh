@@ -4,7 +4,8 @@ set -eu
 
 directory=$1
 command -v python3 > /dev/null
-if PYTHONPATH=$directory python3 -c 'import pymemcache' 2> /dev/null; then
+# Debian 12 has version 3.5, which lacks this method. The directory takes precedence over it.
+if PYTHONPATH=$directory python3 -c 'import pymemcache; pymemcache.Client.raw_command' 2> /dev/null; then
     exit
 fi
 

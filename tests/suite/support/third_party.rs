@@ -63,23 +63,22 @@ pub(crate) fn is_missing(names: &[&str]) -> bool {
 
 fn is_installed(name: &str) -> bool {
     let has = |file: &str| root().join(file).exists();
+    let succeeds = |command: &mut Command| command.output().is_ok_and(|it| it.status.success());
     match name {
         "memcached" if std::env::var_os("LARDER_ORACLE").is_some() => true,
         "Node.js clients" => has("tests/clients/node_modules/.ready") && find("node").is_some(),
         "Python clients" => has(".venv/.ready"),
         "Python client tests" => has("target/foreign/.ready"),
+        // A host's own version may be too old for the tests.
         "pymemcache" => {
-            let probe = python().args(["-c", "import pymemcache"]).output();
-            probe.is_ok_and(|output| output.status.success())
+            succeeds(python().args(["-c", "import pymemcache; pymemcache.Client.raw_command"]))
         }
-        "Ruby client" => {
-            let probe = Command::new("ruby").args(["-rdalli", "-e", "0"]).output();
-            probe.is_ok_and(|output| output.status.success())
-        }
-        "PHP client" => {
-            let probe = Command::new("php").args(["--ri", "memcached"]).output();
-            probe.is_ok_and(|output| output.status.success())
-        }
+        "python3" => succeeds(
+            Command::new(name).args(["-c", "import sys; assert sys.version_info >= (3, 11)"]),
+        ),
+        "script" => succeeds(Command::new(name).arg("--version")),
+        "Ruby client" => succeeds(Command::new("ruby").args(["-rdalli", "-e", "0"])),
+        "PHP client" => succeeds(Command::new("php").args(["--ri", "memcached"])),
         "Rust client" => has("target/clients/debug/memcache_tls"),
         "SASL modules" => mechanisms().is_some(),
         program => find(program).is_some(),
