@@ -46,6 +46,10 @@ install_missing() {
         echo "larder needs more packages. On Debian, run as root: apt-get update && apt-get install --no-install-recommends$missing" >&2
         exit 1
     fi
+    echo "To build or test larder, make now installs these packages and their dependencies with ${sudo:+sudo }apt-get:$missing" >&2
+    case $missing in
+        *cargo-web*) echo "cargo-web is Debian's current Rust. To use your own instead, press Ctrl-C and see https://rustup.rs" >&2 ;;
+    esac
     run_apt update
     # shellcheck disable=SC2086 # Each package is one argument.
     run_apt install --no-remove --no-install-recommends $missing
