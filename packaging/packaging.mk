@@ -14,19 +14,25 @@ DEB_MAINTAINER = $(or $(MAINTAINER),the larder contributors <no-address@larder.i
 PACKAGE_DATE = $(shell git log -1 --format=%cD 2> /dev/null || date -R)
 # Cargo profile of the packages.
 PROFILE = release
+# The .deb needs Debian's tools for its dependencies. The .rpm needs none.
+DPKG = $(shell command -v dpkg)
 
 .PHONY: package
 
-package: rust $(TOOLS)/cargo-deb $(TOOLS)/cargo-generate-rpm ## Build .deb and .rpm packages in target/package
-	@$(INSTALL) dpkg-dev
+package: rust $(if $(DPKG),$(TOOLS)/cargo-deb) $(TOOLS)/cargo-generate-rpm ## Build an .rpm in target/package, and a .deb where dpkg exists
 	LARDER_VERSION='$(VERSION)' $(CARGO) build --profile $(PROFILE) --locked --bins
 	LARDER_VERSION='$(VERSION)' $(CARGO) run --locked --example generate
 	CARGO='$(CARGO)' packaging/stage.sh target/$(PROFILE) target/package/stage
+	mkdir -p $(PACKAGES)
+ifneq ($(DPKG),)
+	@$(INSTALL) dpkg-dev
 	printf 'larder (%s-1) unstable; urgency=medium\n\n  * New upstream release: see CHANGELOG.md.\n\n -- %s  %s\n' \
 		'$(VERSION)' "$(DEB_MAINTAINER)" '$(PACKAGE_DATE)' > target/package/changelog.Debian
-	mkdir -p $(PACKAGES)
 	$(TOOLS)/cargo-deb --package larder --no-build --no-strip --locked --maintainer "$(DEB_MAINTAINER)" \
 		--deb-version "$(VERSION)-1" $(DEB_OPTIONS) -o $(PACKAGES)/
+else
+	@echo "Building no .deb, because dpkg is not installed."
+endif
 	$(TOOLS)/cargo-generate-rpm --set-metadata 'version = "$(VERSION)"' $(RPM_OPTIONS) -o $(PACKAGES)/
 
 # Cargo tools. They run briefly, so optimizing them would cost more time than it saves.
