@@ -54,7 +54,8 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "ext-threads",
         extended: Some("ext_threads"),
-        help: "Number of threads that read values from flash. larderd starts at least 4, even if this value is lower.",
+        help: "Number of threads that read values from flash. Values below 4 act as 4.",
+        default: Some("4"),
         ..integer!("COUNT", flash.threads, 1..=256)
     },
     Setting {
@@ -118,7 +119,8 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "ext-max-sleep",
         extended: Some("ext_max_sleep"),
-        help: "Maximum sleep time of the flash writer. Values above 100000, including the default, act as 100000.",
+        help: "Maximum sleep time of the flash writer. Values above 100000 act as 100000.",
+        default: Some("100000"),
         ..integer!("MICROSECONDS", flash.tuning.max_sleep_us, ANY)
     },
 ];
