@@ -346,7 +346,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         {
             let content = cx.with_key(&key, |set| {
                 // A change, recorded or not, is sent as a change.
-                let is_changed = set.has_changed(&key) || set.inferred_above().is_some();
+                let is_changed = set.has_changed(&key) || cx.is_unrecorded(set, &key);
                 if is_changed { None } else { fill(&key, None) }
             });
             builder.push(&Key::new(&key), content);
