@@ -2,7 +2,8 @@
 //!
 //! Classes are compared by their *staleness*: the pressure (see `pressure.rs`) of their next victims, multiplied by
 //! the weight of their item size (see `weights.rs`). Only old items count (see `horizon.rs`), so a class whose next
-//! victims are recent gives up nothing, and takes a page from any class that has old items.
+//! victims are recent takes a page from any class that has old items. It gives up one only in the cases of
+//! [`Views::donor_staleness`].
 
 use larder_base::time::Now;
 
@@ -198,6 +199,7 @@ pub(super) struct Views<'a> {
 impl Views<'_> {
     pub(super) fn demand(&self) -> Demand {
         match self.need {
+            // Without old items of its own, any old item is staler.
             Need::Trade(own) => Demand::StalerThan(self.staleness(own).unwrap_or(0.0) / self.ratio),
             Need::Page(_) | Need::PageBesideValues => Demand::Any,
         }

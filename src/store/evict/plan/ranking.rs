@@ -21,7 +21,9 @@ pub(in crate::evict) struct ClassView {
 /// Which donors are acceptable.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::evict) enum Demand {
+    /// The one with the greatest view wins.
     Any,
+    /// Only staleness counts.
     StalerThan(f64),
 }
 
@@ -68,12 +70,15 @@ impl Ranking {
                 continue;
             };
             self.bounds[id] = view.staleness.unwrap_or(0.0);
-            if view.staleness > Some(floor) && best.is_none_or(|(other, _)| view > other) {
-                best = Some((view, id));
-                if let Demand::StalerThan(_) = demand {
-                    floor = self.bounds[id];
-                }
+            if view.staleness <= Some(floor) {
+                continue;
             }
+            match demand {
+                Demand::Any if best.is_some_and(|(other, _)| other >= view) => continue,
+                Demand::Any => {}
+                Demand::StalerThan(_) => floor = self.bounds[id],
+            }
+            best = Some((view, id));
         }
         best.map(|(_, id)| id)
     }

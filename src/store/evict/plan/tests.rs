@@ -95,6 +95,7 @@ fn the_best_donor_is_the_greatest_view_that_meets_the_demand() {
         (any, [Some(ClassView { goes_first: true, ..small }), Some(stale(f64::INFINITY))], Some(0)),
         (any, [Some(recent), None], None),
         (Demand::StalerThan(4.0), [Some(stale(6.0)), Some(stale(5.0))], Some(0)),
+        (Demand::StalerThan(4.0), [Some(stale(6.0)), Some(ClassView { goes_first: true, ..stale(5.0) })], Some(0)),
         (Demand::StalerThan(5.0), [Some(stale(5.0)), Some(stale(3.0))], None),
         (Demand::StalerThan(0.0), [Some(stale(0.0)), Some(recent)], None),
     ] {

@@ -119,7 +119,7 @@ impl Items {
     }
 
     #[inline(always)]
-    pub(crate) fn requeue(&mut self, handle: ItemHandle, to: Queue) {
+    pub(crate) fn move_to_queue(&mut self, handle: ItemHandle, to: Queue) {
         let chunk_class = self.chunk_class_of(handle);
         let queues = &mut self.queues[chunk_class];
         queues.unlink(&mut self.memory, handle);
