@@ -6,7 +6,7 @@
 //! |---|---|
 //! | The certificate in use is about to expire | last longer |
 //! | Replication's CA file no longer verifies it (`peer_trust.rs`) | be verified by that file |
-//! | `--ssl-auto-reload` is set | nothing else |
+//! | `--ssl-auto-reload` is set | add no expired intermediate to the chain |
 //!
 //! One thread polls for the listeners (`file_watch.rs`). The etcd client polls before its requests, and only for the
 //! first reason. Replication needs neither, because it reads its files for every new connection.
