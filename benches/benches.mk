@@ -26,6 +26,7 @@ figures: ## Print the tables of docs/performance.md, and draw the README's chart
 	{ $(MAKE) --no-print-directory compare ARGS='--manual --seconds 0.6' || rm target/figures.md; } | tee target/figures.md
 	python3 -B benches/chart.py target/figures.md > target/gain.svg
 	mv target/gain.svg docs/images/gain.svg
+	$(MAKE) --no-print-directory hit-ratio TRACE= ARGS=--turnover
 	$(MAKE) --no-print-directory hit-ratio TRACE=twitter SEGCACHE= ARGS=
 
 compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Valkey; PEER=FILE and VALKEY=FILE select them

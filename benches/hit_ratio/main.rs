@@ -13,6 +13,8 @@
 //! The last table shows whether sessions survive beside items of other sizes, see `size_mixes.rs`. The benchmark fails
 //! if larderd loses clearly more of them than memcached.
 //!
+//! `--turnover` replaces real servers' caches at full speed, see `turnover_table.rs`.
+//!
 //! With `TRACE`, the requests are those of a real cache, see `trace_table.rs`.
 
 use std::env;
@@ -38,6 +40,7 @@ mod size_mixes;
 mod trace;
 mod trace_table;
 mod turnover;
+mod turnover_table;
 mod web_workload;
 mod workload;
 
@@ -55,6 +58,7 @@ use workload::{Load, RATE_DEFAULT, REQUESTS_DEFAULT};
 const HELP: &str = "\
 usage: make hit-ratio PEER=FILE [ARGS='OPTION...']
        make hit-ratio ARGS='--recorded [--only WORDS]'
+       make hit-ratio ARGS='--turnover [--only WORDS]' [PEER=FILE]
        make hit-ratio TRACE=twitter [PEER=FILE] [ARGS='OPTION...']
 
 Without TRACE, memcached and larderd get synthetic requests:
@@ -71,6 +75,7 @@ Without TRACE, memcached and larderd get synthetic requests:
   --size-mixes    only the last table: sessions beside items of other sizes, at fixed memory
                   limits. Exits with 1 if larderd loses over 1 % of the page views more than memcached
   --seed N        seed of the requests in that table (default 1)
+  --turnover      only caches that are replaced at full speed, in real time, with fixed settings
 
 With TRACE, larderd, Segcache and memcached get the requests of a real cache:
   --quick         few requests, to test the benchmark; the results mean nothing
@@ -82,8 +87,8 @@ With TRACE, larderd, Segcache and memcached get the requests of a real cache:
                   running them in real time
 
 environment:
-  PEER            the memcached to compare with (default memcached, from PATH). Without TRACE or
-                  with --trace-clock it must be a debug build, because its clock is moved
+  PEER            the memcached to compare with (default memcached, from PATH). It must be a debug
+                  build, whose clock can be moved, except with --turnover, or TRACE in real time
   LARDERD         the larderd to compare (default: this build)
   TRACE           `twitter`: a cache of Twitter, downloaded to target/traces (80 MB, CC BY 4.0).
                   Or a file with lines of time in seconds, key and value size, such as `0, 17, 737`
@@ -102,6 +107,7 @@ struct Options {
     sizing: bool,
     recorded: bool,
     size_mixes: bool,
+    turnover: bool,
     seed: u64,
     clock: Clock,
     flags: Vec<String>,
@@ -125,6 +131,8 @@ fn run(arguments: &[String]) -> io::Result<()> {
     report::introduce("hit-ratio", arguments, peer, options.quick)?;
     if options.recorded {
         recorded::check(&options.only)
+    } else if options.turnover {
+        turnover_table::print(&options.peer, &options.larderd, &options.only)
     } else if options.sizing {
         options.check_sizing()
     } else if options.simulate {
@@ -163,6 +171,7 @@ impl Options {
             sizing: false,
             recorded: false,
             size_mixes: false,
+            turnover: false,
             seed: 1,
             clock: Clock::Real,
             flags: Vec::new(),
@@ -175,7 +184,8 @@ impl Options {
         while let Some(word) = words.next() {
             match word.as_str() {
                 "--bench" | "--quick" => {}
-                "--sizing" | "--recorded" | "--size-mixes" | "--seed" | "--rate" | "--only"
+                "--sizing" | "--recorded" | "--size-mixes" | "--turnover" | "--seed" | "--rate"
+                | "--only"
                     if options.trace.is_some() =>
                 {
                     return Err(io::Error::other(format!(
@@ -187,6 +197,7 @@ impl Options {
                 "--sizing" => options.sizing = true,
                 "--recorded" => options.recorded = true,
                 "--size-mixes" => options.size_mixes = true,
+                "--turnover" => options.turnover = true,
                 "--seed" => options.seed = value(&mut words)?,
                 "--requests" => options.requests = value(&mut words)?,
                 "--rate" => options.rate = value(&mut words)?,
@@ -202,7 +213,10 @@ impl Options {
             ));
         }
         if options.recorded {
-            options.check_recorded(arguments)?;
+            options.check_alone("--recorded", arguments)?;
+        }
+        if options.turnover {
+            options.check_alone("--turnover", arguments)?;
         }
         if options.flags.is_empty() {
             options.flags.push(String::new());
@@ -210,13 +224,13 @@ impl Options {
         Ok(options)
     }
 
-    /// Rejects options that `--recorded` would ignore.
-    fn check_recorded(&self, arguments: &[String]) -> io::Result<()> {
-        let allowed = ["--bench", "--recorded", "--only", &self.only];
+    /// Rejects options that a table with fixed settings would ignore.
+    fn check_alone(&self, table: &str, arguments: &[String]) -> io::Result<()> {
+        let allowed = ["--bench", table, "--only", &self.only];
         let mut words = arguments.iter();
         if let Some(word) = words.find(|word| !allowed.contains(&word.as_str())) {
             return Err(io::Error::other(format!(
-                "{word} cannot be used with --recorded"
+                "{word} cannot be used with {table}"
             )));
         }
         Ok(())
