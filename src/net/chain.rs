@@ -6,6 +6,7 @@ use super::x509::{Certificate, Validity};
 #[derive(Clone, Debug)]
 pub(crate) struct Chain {
     certificates: Certificates,
+    own_validity: Validity,
     /// That of the certificate which expires first.
     validity: Validity,
     /// The start of the certificate which becomes valid last.
@@ -24,6 +25,7 @@ impl Chain {
             intermediates.partition(|it| it.not_after_unix_s >= now_unix_s);
         counted.insert(0, own);
         Some(Self {
+            own_validity: own,
             validity: *counted.iter().min_by_key(|it| it.not_after_unix_s)?,
             valid_from_unix_s: counted.iter().map(|it| it.not_before_unix_s).max()?,
             has_expired_intermediate: !expired.is_empty(),
@@ -38,6 +40,11 @@ impl Chain {
     /// The validity of the certificate that expires first.
     pub(crate) const fn validity(&self) -> Validity {
         self.validity
+    }
+
+    /// The validity of the first certificate alone.
+    pub(crate) const fn own_validity(&self) -> Validity {
+        self.own_validity
     }
 
     pub(crate) fn is_valid_at(&self, unix_s: i64) -> bool {

@@ -22,6 +22,7 @@ use super::RunningServer;
 use super::threads::spawn;
 use crate::net::chain::Chain;
 use crate::net::tls::ServerTls;
+use crate::net::x509::Validity;
 use crate::session::Shared;
 use crate::start_error::StartError;
 use crate::time::unix_us;
@@ -39,16 +40,23 @@ pub(super) fn now_unix_s() -> i64 {
 }
 
 pub(super) fn is_due(current: &Chain, now_unix_s: i64) -> bool {
-    let validity = current.validity();
+    ends_soon(current.validity(), now_unix_s)
+}
+
+fn ends_soon(validity: Validity, now_unix_s: i64) -> bool {
     let lifetime_s = validity.not_after_unix_s - validity.not_before_unix_s;
     validity.not_after_unix_s - now_unix_s <= (lifetime_s / 10).min(DUE_S_MAX) + WARNING_LEAD_S
 }
 
 /// An unchanged chain seems to last longer once its intermediate has expired, and loading it would silence doctor.
 pub(super) fn is_renewed(current: &Chain, new: &Chain, now_unix_s: i64) -> bool {
-    new != current
-        && new.is_valid_at(now_unix_s)
-        && new.validity().not_after_unix_s > current.validity().not_after_unix_s
+    // Both chains may end with the same cross-signature, which must not delay a certificate that is due itself.
+    let is_own_due = ends_soon(current.own_validity(), now_unix_s);
+    let ends = |chain: &Chain| {
+        let own_end = is_own_due.then_some(chain.own_validity().not_after_unix_s);
+        (chain.validity().not_after_unix_s, own_end)
+    };
+    new != current && new.is_valid_at(now_unix_s) && ends(new) > ends(current)
 }
 
 struct ListenerRenewal {
@@ -161,6 +169,15 @@ mod tests {
         ] {
             let found = is_renewed(&chain(&[(0, 90)], 0), &chain(new, today), today * DAY_S);
             assert_eq!(found, expected, "{new:?} on day {today}");
+        }
+    }
+
+    #[test]
+    fn an_intermediate_that_expires_first_in_both_chains_leaves_the_decision_to_the_certificate() {
+        let current = chain(&[(0, 90), (0, 84)], 0);
+        for (today, expected) in [(80, false), (82, true)] {
+            let new = chain(&[(60, 150), (0, 84)], today);
+            assert_eq!(is_renewed(&current, &new, today * DAY_S), expected);
         }
     }
 
