@@ -1,5 +1,4 @@
-//! What one end of a link has to send: flushes first, then the items that touches have missed on the peer, then dirty
-//! keys, then the keys that a scan has found.
+//! What one end of a link has to send: flushes first, then dirty keys, then the keys that a scan has found.
 
 use std::time::Duration;
 
@@ -80,7 +79,6 @@ impl<C> Scan<C> {
 struct Offered {
     /// Each with the index of its stripe.
     dirty_keys: Vec<(usize, Key)>,
-    missed_count: usize,
     scanned_count: usize,
     ends_scan: bool,
     last_flush: u64,
@@ -102,10 +100,8 @@ pub(crate) struct Outbox<C> {
     pub(crate) scan: Option<Scan<C>>,
     offered: Option<Offered>,
     rotation: Rotation,
-    /// Keys whose touch has found no replica. No further changes are sent before their items, so one batch bounds them.
-    missed: KeyQueue,
-    /// How many acknowledged batches in a row have left nothing to send.
-    drained_count: u8,
+    /// The last batch that the peer has acknowledged left nothing to send.
+    was_drained: bool,
     /// The last acknowledged batch was part of a catch-up. Only a later one tells the peer that it has everything.
     was_catching_up: bool,
     /// The catch-ups since the last one that left no overflow.
@@ -137,34 +133,16 @@ impl Builder {
             self.batch.entries.push(entry);
         }
     }
-
-    /// Adds an item that the peer has asked for.
-    pub(super) fn push_requested<C: Clone + Default + Eq>(
-        &mut self,
-        key: &[u8],
-        cx: &Context<'_, C>,
-    ) {
-        let content = cx.with_key(key, |set| {
-            // A change, recorded or not, is sent as a change.
-            if set.has_changed(key) || cx.is_unrecorded(set, key) {
-                None
-            } else {
-                cx.items.read(key).map(Content::Fill)
-            }
-        });
-        self.push(&Key::new(key), content);
-    }
 }
 
 impl<C: Clone + Default + Eq> Outbox<C> {
-    pub(super) fn new(flushes: Flushes) -> Self {
+    pub(super) const fn new(flushes: Flushes) -> Self {
         Self {
             flushes,
             scan: None,
             offered: None,
             rotation: Rotation::START,
-            missed: KeyQueue::default(),
-            drained_count: 0,
+            was_drained: false,
             was_catching_up: false,
             catch_up_count: 0,
         }
@@ -173,36 +151,21 @@ impl<C: Clone + Default + Eq> Outbox<C> {
     /// Whether nothing is waiting to be sent or acknowledged.
     pub(crate) fn is_empty(&self, stripes: &Stripes, link: LinkId) -> bool {
         let has_work = |set: &DirtySet| set.len() > 0 || set.needs_scan();
-        self.flushes.is_empty()
-            && self.missed.len() == 0
-            && self.scan.is_none()
-            && !stripes.any_set(link, has_work)
+        self.flushes.is_empty() && self.scan.is_none() && !stripes.any_set(link, has_work)
     }
 
     /// Whether the peer has all changes that were made before [`Self::begin_shutdown`]. Clients may keep writing, so
     /// the outbox need not ever be empty.
     pub(super) fn has_caught_up(&self, stripes: &Stripes, link: LinkId) -> bool {
-        // What the touches of one batch have missed arrives with the next.
-        let batch_count = if self.missed.len() == 0 { 1 } else { 2 };
-        self.drained_count >= batch_count && !stripes.any_set(link, DirtySet::needs_scan)
+        self.was_drained && !stripes.any_set(link, DirtySet::needs_scan)
             || self.is_empty(stripes, link) && !self.was_catching_up
     }
 
     pub(crate) fn begin_shutdown(&mut self) {
-        self.drained_count = 0;
+        self.was_drained = false;
         if let Some(offered) = &mut self.offered {
             offered.is_drained = false;
         }
-    }
-
-    /// Queues the item of a key whose touch in the last batch has found no replica.
-    pub(super) fn note_missed_touch(&mut self, key: Vec<u8>) {
-        self.missed.push(key);
-    }
-
-    /// Must be called when a resync becomes due, which sends those items anyway.
-    pub(super) fn forget_missed_touches(&mut self) {
-        self.missed = KeyQueue::default();
     }
 
     /// Starts a scan in place of a running one. Without prefixes, it covers all keys and makes up for an overflow.
@@ -251,8 +214,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
     pub(super) fn reset(&mut self, cx: &Context<'_, C>) {
         self.scan = None;
         self.offered = None;
-        self.drained_count = 0;
-        self.forget_missed_touches();
+        self.was_drained = false;
         cx.for_each_set(DirtySet::abort_scan);
     }
 
@@ -282,13 +244,6 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             let share = (builder.count_max / 4, builder.size_max / 4);
             self.offer_scanned(share, &mut builder, &mut offered, cx, &fill);
         }
-        for key in self.missed.iter() {
-            if builder.room() == 0 {
-                break;
-            }
-            builder.push_requested(key, cx);
-            offered.missed_count += 1;
-        }
         let has_all_changes = self.offer_changes(&mut builder, &mut offered, cx, &restore);
         if has_all_flushes {
             let rest = (builder.room(), builder.size_max);
@@ -310,8 +265,8 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             && has_all_changes
             && (builder.batch.ends_scan || is_refill)
             && !cx.any_set(DirtySet::needs_scan);
-        builder.batch.is_drained = builder.batch.has_all_changes && builder.batch.ends_scan;
-        offered.is_drained = builder.batch.is_drained && offered.missed_count == self.missed.len();
+        offered.is_drained = builder.batch.has_all_changes && builder.batch.ends_scan;
+        builder.batch.is_drained = offered.is_drained;
         self.offered = Some(offered);
         builder
     }
@@ -402,12 +357,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             scan.found.take(offered.scanned_count);
             count(&cx.node.counters.scanned, offered.scanned_count);
         }
-        self.missed.take(offered.missed_count);
-        self.drained_count = if offered.is_drained {
-            self.drained_count.saturating_add(1)
-        } else {
-            0
-        };
+        self.was_drained = offered.is_drained;
         self.was_catching_up = self.is_catching_up();
         let confirm = |(index, key): (usize, Key)| {
             let change = cx.node.stripes.lock(index).set(cx.link).confirm(&key)?;

@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use larder_base::util::owned_key::Key;
+
 use super::deadlines;
 use super::flushes::Flushes;
 use super::outage::Outage;
@@ -328,12 +330,13 @@ impl<C: Clone + Default + Eq> Primary<C> {
         self.advance_phase(cx);
         let session = self.session.as_ref()?;
         let unix_ms = cx.node.clock.unix_ms(cx.items);
+        let fill = |key: &[u8], _| cx.items.read(key).map(Content::Fill);
         let is_catching_up = self.outbox.is_catching_up();
-        let unchanged = |key: &[u8], _| {
+        let unchanged = |key: &[u8], stamp| {
             if is_catching_up {
                 None
             } else {
-                cx.items.read(key).map(Content::Fill)
+                fill(key, stamp)
             }
         };
         let mut builder = self.outbox.offer(cx, unchanged, |_| None);
@@ -341,7 +344,12 @@ impl<C: Clone + Default + Eq> Primary<C> {
             && builder.room() > 0
             && let Some(key) = self.wanted.pop()
         {
-            builder.push_requested(&key, cx);
+            let content = cx.with_key(&key, |set| {
+                // A change, recorded or not, is sent as a change.
+                let is_changed = set.has_changed(&key) || cx.is_unrecorded(set, &key);
+                if is_changed { None } else { fill(&key, None) }
+            });
+            builder.push(&Key::new(&key), content);
         }
         for Entry { key, content } in &mut builder.batch.entries {
             if let Content::Change(source @ ChangeEvidence::Write, _) = content
@@ -383,7 +391,6 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 if !is_enough {
                     session.phase = Phase::Failback;
                     session.is_peer_drained = false;
-                    self.outbox.forget_missed_touches();
                 } else if may_begin {
                     session.was_peer_drained = false;
                     self.outbox.begin_catch_up(cx);
@@ -584,7 +591,11 @@ impl<C: Clone + Default + Eq> Primary<C> {
         if has_peer_changes && cx.has(Safeguard::CatchUpNeedsQuietPeer) {
             cx.for_each_set(|set| set.limit_findable(0));
         }
-        self.take_requests(turn, std::mem::take(&mut batch.hints), cx);
+        for key in batch.hints {
+            if self.wanted.has_room(cx.queue_limit()) && cx.carries(&key) {
+                self.wanted.push(key);
+            }
+        }
 
         let Some(session) = &mut self.session else {
             return Pace::Streaming;
@@ -621,20 +632,6 @@ impl<C: Clone + Default + Eq> Primary<C> {
             Pace::AtOnce
         } else {
             Pace::Streaming
-        }
-    }
-
-    /// Queues the keys of which the peer has no replica. It names the touched ones first, in the order of the batch.
-    /// Those are changes like any other, whereas a read only makes a replica desirable.
-    fn take_requests(&mut self, turn: &Turn, keys: Vec<Vec<u8>>, cx: &Context<'_, C>) {
-        let is_touch = |entry: &&Entry| matches!(entry.content, Content::Touch(_));
-        let mut touches = turn.batch.entries.iter().filter(is_touch);
-        for key in keys.into_iter().filter(|key| cx.carries(key)) {
-            if turn.phase == Phase::Streaming && touches.any(|entry| *entry.key == *key) {
-                self.outbox.note_missed_touch(key);
-            } else if self.wanted.has_room(cx.queue_limit()) {
-                self.wanted.push(key);
-            }
         }
     }
 

@@ -1,11 +1,7 @@
 //! Histories in which items expire while the nodes are apart.
 
-use std::rc::Rc;
-
-use super::super::dirty::ENTRY_OVERHEAD;
-use super::super::{FileKind, Limits, Safeguard};
-use super::cluster::{Cluster, Exit, small_limits};
-use super::layout::Layout;
+use super::super::{FileKind, Safeguard};
+use super::cluster::{Cluster, Exit};
 use super::network::Fate;
 use super::node::Origin;
 use super::safeguards::assert_needs;
@@ -145,49 +141,4 @@ fn an_unrecorded_write_still_conflicts_after_a_touch_has_ended_its_life() {
     cluster.touch(1, 0, 1);
     heal_later(&mut cluster);
     cluster.expect_on_both(0, None);
-}
-
-/// Returns a pair whose standby lacks more items than the queue for reads could hold, and the values of those items.
-/// Touches have extended them on the primary, and are still undelivered.
-fn pair_with_expired_replicas() -> (Cluster, Vec<u64>) {
-    let limits = Limits {
-        link_dirty_size_min: 1000 * ENTRY_OVERHEAD,
-        ..small_limits()
-    };
-    let mut cluster = Cluster::new(Rc::new(Layout::pair(50)), limits, None);
-    cluster.converge();
-    let values = Vec::from_iter((0..50).map(|key| cluster.set_expiring(0, key, Some(5))));
-    cluster.converge();
-    for key in 0..50 {
-        assert!(cluster.touch(0, key, 60).is_some());
-    }
-    cluster.wait(6000);
-    (cluster, values)
-}
-
-fn expect_replicas(cluster: &Cluster, values: &[u64]) {
-    for (key, value) in values.iter().enumerate() {
-        assert_eq!(cluster.value(1, key), Some(*value), "key {key}");
-    }
-}
-
-#[test]
-fn every_touch_brings_back_its_expired_replica_although_requests_fail() {
-    for delivered_count in 20..30 {
-        let (mut cluster, values) = pair_with_expired_replicas();
-        for _ in 0..delivered_count {
-            cluster.step(0, Fate::Delivered);
-            cluster.wait(10);
-        }
-        cluster.step(0, Fate::Lost);
-        cluster.converge();
-        expect_replicas(&cluster, &values);
-    }
-}
-
-#[test]
-fn a_primary_stops_only_after_touches_have_brought_back_their_replicas() {
-    let (mut cluster, values) = pair_with_expired_replicas();
-    cluster.stop(0, Exit::Cold);
-    expect_replicas(&cluster, &values);
 }
