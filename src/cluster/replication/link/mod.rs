@@ -22,6 +22,7 @@ pub(super) mod outbox;
 pub(super) mod primary;
 mod queue;
 pub(super) mod replica;
+mod requests;
 mod rotation;
 
 use std::hash::{BuildHasher, RandomState};

@@ -13,6 +13,7 @@ use super::flushes::Flushes;
 use super::outage::Outage;
 use super::outbox::Outbox;
 use super::queue::KeyQueue;
+use super::requests::Requests;
 use super::{Context, Verdict};
 use crate::replication::Pace;
 use crate::replication::dirty::{DirtySet, Stripes};
@@ -130,9 +131,11 @@ pub(crate) struct Primary<C> {
     /// Prefixes that were flushed on the replica node only, and the earliest time to send their keys again.
     refills: Vec<Vec<u8>>,
     refill_at: Duration,
-    /// Keys that clients have read, and keys of which the peer has no replica. A full queue drops further ones.
+    /// Keys that clients have read. A full queue drops further ones.
     reads: KeyQueue,
-    wanted: KeyQueue,
+    requests: Requests,
+    /// A catch-up has taken the place of a resync, and the changes have not all been sent since.
+    has_skipped_resync: bool,
     /// The number of items that recoveries have stored.
     pub(crate) recovered_count: u64,
 }
@@ -176,7 +179,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
             refills: Vec::new(),
             refill_at: Duration::ZERO,
             reads: KeyQueue::default(),
-            wanted: KeyQueue::default(),
+            requests: Requests::default(),
+            has_skipped_resync: false,
             recovered_count: 0,
         }
     }
@@ -267,6 +271,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
     pub(crate) fn may_stop(&self, stripes: &Stripes, link: LinkId) -> bool {
         self.is_streaming()
             && self.refills.is_empty()
+            && !self.requests.has_owed()
             && self.outbox.scan.is_none()
             && self.outbox.has_caught_up(stripes, link)
     }
@@ -340,17 +345,20 @@ impl<C: Clone + Default + Eq> Primary<C> {
             }
         };
         let mut builder = self.outbox.offer(cx, unchanged, |_| None);
-        while session.phase == Phase::Streaming
-            && builder.room() > 0
-            && let Some(key) = self.wanted.pop()
-        {
-            let content = cx.with_key(&key, |set| {
-                // A change, recorded or not, is sent as a change.
-                let is_changed = set.has_changed(&key) || cx.is_unrecorded(set, &key);
-                if is_changed { None } else { fill(&key, None) }
+        self.requests.offer(|key| {
+            if session.phase != Phase::Streaming || builder.room() == 0 {
+                return false;
+            }
+            let content = cx.with_key(key, |set| {
+                if is_changed(set, key, cx) {
+                    None
+                } else {
+                    fill(key, None)
+                }
             });
-            builder.push(&Key::new(&key), content);
-        }
+            builder.push(&Key::new(key), content);
+            true
+        });
         for Entry { key, content } in &mut builder.batch.entries {
             if let Content::Change(source @ ChangeEvidence::Write, _) = content
                 && self.precedes_failover(key, cx)
@@ -394,6 +402,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 } else if may_begin {
                     session.was_peer_drained = false;
                     self.outbox.begin_catch_up(cx);
+                    self.has_skipped_resync = true;
                 }
             }
             Phase::Streaming => {
@@ -409,6 +418,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 session.was_peer_drained = false;
                 self.holdings = Holdings::Complete;
                 self.needs_resync = false;
+                self.has_skipped_resync = false;
                 self.refills.clear();
                 self.outbox.begin_scan(Vec::new(), cx);
                 count(&cx.node.counters.resyncs, 1);
@@ -591,11 +601,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         if has_peer_changes && cx.has(Safeguard::CatchUpNeedsQuietPeer) {
             cx.for_each_set(|set| set.limit_findable(0));
         }
-        for key in batch.hints {
-            if self.wanted.has_room(cx.queue_limit()) && cx.carries(&key) {
-                self.wanted.push(key);
-            }
-        }
+        self.take_requests(turn, std::mem::take(&mut batch.hints), cx);
 
         let Some(session) = &mut self.session else {
             return Pace::Streaming;
@@ -633,6 +639,24 @@ impl<C: Clone + Default + Eq> Primary<C> {
         } else {
             Pace::Streaming
         }
+    }
+
+    /// Queues the keys of which the peer has no replica. It names the touched ones first, in the order of the batch.
+    ///
+    /// During the stall behind an overflow, many replicas can expire although touches have extended their items. A
+    /// catch-up does not find those items, so it takes a resync if their requests do not fit.
+    fn take_requests(&mut self, turn: &Turn, keys: Vec<Vec<u8>>, cx: &Context<'_, C>) {
+        self.requests.confirm();
+        let is_touch = |entry: &&Entry| matches!(entry.content, Content::Touch(_));
+        let mut touches = turn.batch.entries.iter().filter(is_touch);
+        for key in keys.into_iter().filter(|key| cx.carries(key)) {
+            let is_owed = self.has_skipped_resync
+                && touches.any(|entry| *entry.key == *key)
+                && !cx.with_key(&key, |set| is_changed(set, &key, cx));
+            let is_queued = self.requests.push(key, is_owed, cx.queue_limit());
+            self.needs_resync |= is_owed && !is_queued;
+        }
+        self.has_skipped_resync &= !turn.batch.is_drained;
     }
 
     fn follow_backlog(&mut self, turn: &Turn, reply: &Batch, cx: &Context<'_, C>) {
@@ -740,4 +764,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
             && (cx.items.stamp(key).zip(cx.node.file))
                 .is_some_and(|(stamp, file)| stamp.serial <= file.serial)
     }
+}
+
+/// Whether the key's item is sent as a change, recorded or not, and so needs no request.
+fn is_changed<C: Clone + Default + Eq>(set: &DirtySet, key: &[u8], cx: &Context<'_, C>) -> bool {
+    set.has_changed(key) || cx.is_unrecorded(set, key)
 }

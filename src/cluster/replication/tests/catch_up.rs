@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::super::dirty::ENTRY_OVERHEAD;
 use super::super::{CopyState, Items, Limits, Safeguard};
 use super::chaos::Chaos;
-use super::cluster::{Cluster, LONG_TTL_S, small_limits};
+use super::cluster::{Cluster, Exit, LONG_TTL_S, small_limits};
 use super::layout::Layout;
 use super::network::Fate;
 use super::node::Omission;
@@ -203,4 +203,64 @@ fn a_key_that_is_rewritten_all_the_time_is_sent_during_a_lasting_overload() {
         cluster.round();
     }
     assert!(cluster.value(1, 199) > replicated);
+}
+
+/// Stalls a pair until `count` replicas have expired, although touches have extended their items. An import overflows
+/// the dirty set meanwhile. Returns the values of those items. The queue for the standby's requests holds 32 keys.
+fn expire_touched_replicas(count: usize) -> (Cluster, Vec<u64>) {
+    let limits = Limits {
+        link_dirty_size_min: count * ENTRY_OVERHEAD,
+        ..small_limits()
+    };
+    let mut cluster = Cluster::new(Rc::new(Layout::pair(count + 2)), limits, None);
+    cluster.converge();
+    let values = Vec::from_iter((0..count).map(|key| cluster.set_expiring(0, key, Some(5))));
+    cluster.converge();
+    for key in 0..count {
+        assert!(cluster.touch(0, key, LONG_TTL_S).is_some());
+    }
+    cluster.set(0, count);
+    cluster.set(0, count + 1);
+    cluster.wait(6000);
+    (cluster, values)
+}
+
+fn expect_replicas(cluster: &Cluster, values: &[u64]) {
+    for (key, value) in values.iter().enumerate() {
+        assert_eq!(cluster.value(1, key), Some(*value), "key {key}");
+    }
+}
+
+#[test]
+fn touches_of_expired_replicas_take_a_resync_only_if_their_requests_do_not_fit() {
+    for (count, expected) in [(20, 0), (50, 1)] {
+        let (mut cluster, values) = expire_touched_replicas(count);
+        let resyncs = resync_count(&cluster);
+        cluster.converge();
+        cluster.run(1000);
+        expect_replicas(&cluster, &values);
+        assert_eq!(resync_count(&cluster) - resyncs, expected);
+    }
+}
+
+#[test]
+fn a_primary_stops_only_after_it_has_answered_the_requests_of_a_catch_up() {
+    let (mut cluster, values) = expire_touched_replicas(20);
+    cluster.stop(0, Exit::Cold);
+    expect_replicas(&cluster, &values);
+}
+
+#[test]
+fn a_lost_batch_loses_no_requested_item() {
+    for delivered_count in 0..80 {
+        let (mut cluster, values) = expire_touched_replicas(20);
+        for _ in 0..delivered_count {
+            cluster.step(0, Fate::Delivered);
+            cluster.wait(10);
+        }
+        cluster.step(0, Fate::Lost);
+        cluster.converge();
+        cluster.run(1000);
+        expect_replicas(&cluster, &values);
+    }
 }
