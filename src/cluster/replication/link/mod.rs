@@ -7,6 +7,7 @@
 //! * `outbox.rs`: builds batches from the dirty set and from a scan, and handles their acknowledgement.
 //! * `rotation.rs`: the order in which dirty keys get their turn.
 //! * `queue.rs`: the keys that wait for a batch without being dirty.
+//! * `requests.rs`: the items that the replica node has asked for.
 //! * `flushes.rs`: the flushes that the peer has yet to receive.
 //! * `deadlines.rs`: the flushes that are not due yet.
 //! * `history.rs`: the deletions that a replica node remembers for a primary that loads an old snapshot.
