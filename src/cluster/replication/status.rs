@@ -98,7 +98,7 @@ pub(super) struct SharedCounters {
     pub(super) resyncs: AtomicU64,
     pub(super) discarded_files: AtomicU64,
     pub(super) dropped_copies: AtomicU64,
-    /// The steps of scans, and their keys that peers have acknowledged.
+    /// The steps of scans, and the keys of scans and catch-ups that peers have acknowledged.
     pub(super) scanned: AtomicU64,
     pub(super) rules: Vec<RuleCounters>,
 }
@@ -198,7 +198,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             .sum()
     }
 
-    /// A number that changes while a resync or a recovery advances, but not with the changes that are streamed.
+    /// A number that changes while a resync, a catch-up or a recovery advances, but not with streamed changes.
     pub fn sync_progress(&self) -> u64 {
         self.counters.scanned.load(Ordering::Relaxed) + self.recovered_count()
     }

@@ -253,7 +253,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
 
     pub(crate) fn is_streaming(&self) -> bool {
         let phase = self.session.as_ref().map(|session| session.phase);
-        phase == Some(Phase::Streaming) && !self.needs_resync && !self.outbox.is_catching_up()
+        let is_catching_up = self.outbox.is_catching_up() || self.requests.has_owed();
+        phase == Some(Phase::Streaming) && !self.needs_resync && !is_catching_up
     }
 
     pub(crate) fn begin_shutdown(&mut self) {
@@ -271,7 +272,6 @@ impl<C: Clone + Default + Eq> Primary<C> {
     pub(crate) fn may_stop(&self, stripes: &Stripes, link: LinkId) -> bool {
         self.is_streaming()
             && self.refills.is_empty()
-            && !self.requests.has_owed()
             && self.outbox.scan.is_none()
             && self.outbox.has_caught_up(stripes, link)
     }
@@ -420,6 +420,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 self.needs_resync = false;
                 self.has_skipped_resync = false;
                 self.refills.clear();
+                self.requests = Requests::default();
                 self.outbox.begin_scan(Vec::new(), cx);
                 count(&cx.node.counters.resyncs, 1);
             }
@@ -634,7 +635,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
             self.outage = Outage::since(self.sent_at, &cx.node.limits);
         }
         let has_hints = self.reads.len() >= cx.node.limits.batch_count;
-        if has_payload && !is_drained || has_hints {
+        let has_requests = session.phase == Phase::Streaming && self.requests.has_owed();
+        if has_payload && !is_drained || has_hints || has_requests {
             Pace::AtOnce
         } else {
             Pace::Streaming
@@ -646,7 +648,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
     /// During the stall behind an overflow, many replicas can expire although touches have extended their items. A
     /// catch-up does not find those items, so it takes a resync if their requests do not fit.
     fn take_requests(&mut self, turn: &Turn, keys: Vec<Vec<u8>>, cx: &Context<'_, C>) {
-        self.requests.confirm();
+        count(&cx.node.counters.scanned, self.requests.confirm());
         let is_touch = |entry: &&Entry| matches!(entry.content, Content::Touch(_));
         let mut touches = turn.batch.entries.iter().filter(is_touch);
         for key in keys.into_iter().filter(|key| cx.carries(key)) {

@@ -10,7 +10,7 @@ pub(super) struct Requests {
     keys: KeyQueue,
     /// How many of the oldest keys are in the last batch.
     offered_count: usize,
-    /// How many of the oldest keys a clean stop waits for. It cannot wait for all: a smaller peer never stops asking.
+    /// How many of the oldest keys belong to a catch-up. Not all can, because a smaller peer never stops asking.
     owed_count: usize,
 }
 
@@ -32,11 +32,13 @@ impl Requests {
         self.offered_count = self.keys.iter().take_while(|key| add(key)).count();
     }
 
-    /// Handles the peer's acknowledgement of the last batch.
-    pub(super) fn confirm(&mut self) {
+    /// Handles the peer's acknowledgement of the last batch. Returns how many of its keys were owed.
+    pub(super) fn confirm(&mut self) -> usize {
         let count = std::mem::take(&mut self.offered_count);
         self.keys.take(count);
-        self.owed_count = self.owed_count.saturating_sub(count);
+        let owed_count = self.owed_count.min(count);
+        self.owed_count -= owed_count;
+        owed_count
     }
 
     pub(super) const fn has_owed(&self) -> bool {

@@ -4,9 +4,9 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use super::super::dirty::ENTRY_OVERHEAD;
-use super::super::{CopyState, Items, Limits, Safeguard};
+use super::super::{CopyState, Items, Limits, Pace, Safeguard};
 use super::chaos::Chaos;
-use super::cluster::{Cluster, Exit, LONG_TTL_S, small_limits};
+use super::cluster::{Cluster, Exit, LONG_TTL_S, TICK_MS, small_limits};
 use super::layout::Layout;
 use super::network::Fate;
 use super::node::Omission;
@@ -27,6 +27,12 @@ fn resync_count(cluster: &Cluster) -> u64 {
 fn sent_count(cluster: &Cluster) -> u64 {
     cluster.nodes[0].engine().counters.rules[0]
         .sent
+        .load(Ordering::Relaxed)
+}
+
+fn received_count(cluster: &Cluster) -> u64 {
+    cluster.nodes[1].engine().counters.rules[0]
+        .received
         .load(Ordering::Relaxed)
 }
 
@@ -248,6 +254,61 @@ fn a_primary_stops_only_after_it_has_answered_the_requests_of_a_catch_up() {
     let (mut cluster, values) = expire_touched_replicas(20);
     cluster.stop(0, Exit::Cold);
     expect_replicas(&cluster, &values);
+}
+
+/// Sends one batch of the primary, and returns the pace for the next one.
+fn send_batch(cluster: &mut Cluster) -> Pace {
+    cluster.wait(TICK_MS);
+    loop {
+        if let Some(pace) = cluster.step(0, Fate::Delivered) {
+            return pace;
+        }
+    }
+}
+
+fn missing_count(cluster: &Cluster, values: &[u64]) -> usize {
+    let is_missing = |key: &usize| cluster.value(1, *key).is_none();
+    (0..values.len()).filter(is_missing).count()
+}
+
+#[test]
+fn a_pair_is_current_only_after_the_requests_of_a_catch_up_are_answered() {
+    let (mut cluster, values) = expire_touched_replicas(20);
+    for _ in 0..100 {
+        send_batch(&mut cluster);
+        if cluster.state(0, 1) == CopyState::Current {
+            expect_replicas(&cluster, &values);
+        }
+    }
+    assert_eq!(cluster.state(0, 1), CopyState::Current);
+}
+
+#[test]
+fn the_requests_of_a_catch_up_are_answered_without_a_pause_and_count_as_progress() {
+    let (mut cluster, values) = expire_touched_replicas(20);
+    let progress = |cluster: &Cluster| cluster.nodes[0].engine().sync_progress();
+    for _ in 0..100 {
+        let (missing_before, progress_before) =
+            (missing_count(&cluster, &values), progress(&cluster));
+        let pace = send_batch(&mut cluster);
+        let missing = missing_count(&cluster, &values);
+        if missing < missing_before {
+            assert!(progress(&cluster) > progress_before);
+            assert_eq!(pace == Pace::AtOnce, missing > 0);
+        }
+    }
+    expect_replicas(&cluster, &values);
+}
+
+#[test]
+fn a_resync_replaces_the_requests_that_are_queued() {
+    let (mut cluster, values) = expire_touched_replicas(34);
+    let before = received_count(&cluster);
+    cluster.converge();
+    cluster.run(1000);
+    expect_replicas(&cluster, &values);
+    // The touches, the two imported keys, and the resync of all 36 items.
+    assert_eq!(received_count(&cluster) - before, 34 + 2 + 36);
 }
 
 #[test]
