@@ -1046,3 +1046,31 @@ fn a_delayed_flush_that_is_due_is_not_replaced_by_a_later_one() {
     store.flush(Some(later(100).uptime_s), later(1));
     assert_eq!(value(&store, b"key", later(1)), Err(Miss::Flushed));
 }
+
+#[test]
+fn an_empty_item_is_freed_on_time_if_a_recache_token_ends_its_grace_period() {
+    let mut config = testing::config(4);
+    config.grace.periods.set(b"key", 30).unwrap();
+    let store = store(&config);
+    let key = store.key(b"key");
+    // The first TTL makes the expiry scan visit the item, and record the end of its grace period.
+    for ttl_s in [1, 10] {
+        let expiry = Expiry::at(NOW.uptime_s + ttl_s);
+        store.put(&key, &Put { expiry, ..SET }, b"", NOW);
+    }
+    let count_after = |seconds: std::ops::Range<u32>| {
+        for now in seconds.map(later) {
+            while store.maintenance(now) {}
+        }
+        store.totals().curr_items
+    };
+    assert_eq!(count_after(0..5), 1);
+    let recache = Fetch {
+        recache: true,
+        recache_below_s: Some(30),
+        ..Fetch::default()
+    };
+    let has_won = |found: &mut Fetched<'_>| matches!(found, Fetched::Hit(hit) if hit.won());
+    assert!(store.fetch(&key, later(5), &recache, has_won));
+    assert_eq!(count_after(5..20), 0);
+}
