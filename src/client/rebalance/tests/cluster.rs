@@ -583,7 +583,7 @@ impl SimulatedCluster {
         let will_continue = self
             .coordinators
             .iter()
-            .any(SimulatedCoordinator::survives_node_failure);
+            .any(|it| it.survives_failure_of(node_index, self));
         let may_lose = will_continue || self.has_record(Some(node_index));
         let is_empty = self.choices.below(2) == 0 && may_lose && self.may_lose_items(node_index);
         let down = Duration::from_millis(1 + self.choices.below(60) as u64);

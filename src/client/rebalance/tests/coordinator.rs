@@ -24,7 +24,7 @@ use crate::client::rebalance::rules::node_memory::NodeMemory;
 use crate::client::rebalance::rules::phases::{Rebalance, RebalanceOptions};
 use crate::client::rebalance::rules::routes::{Failover, Routes};
 use crate::client::{ClientError, ClientResult};
-use crate::cluster::own_keys::is_own_key;
+use crate::cluster::own_keys::{NODE_CHANGE_OWNER, is_own_key};
 use crate::cluster::placement::{Client, PlacementRules};
 use crate::cluster::replication::Safeguard;
 use crate::protocol::client::archive::ListedItem;
@@ -276,9 +276,15 @@ impl SimulatedCoordinator {
         &self.about
     }
 
-    /// Whether the coordinator is running, and would continue with the other nodes if one failed now.
-    pub(super) fn survives_node_failure(&self) -> bool {
-        !self.is_suspended && self.channel.is_interruptible.get()
+    /// Whether the coordinator is running, and would continue if this node failed now. For that, another node must
+    /// confirm its lock.
+    pub(super) fn survives_failure_of(&self, failed: usize, cluster: &SimulatedCluster) -> bool {
+        let confirms = |node: &usize| {
+            *node != failed && cluster.nodes[*node].entries.contains_key(NODE_CHANGE_OWNER)
+        };
+        !self.is_suspended
+            && self.channel.is_interruptible.get()
+            && self.simulated_nodes.iter().any(confirms)
     }
 
     /// Whether the coordinator may be between a lock check and the write that relies on it. A long suspension at that
