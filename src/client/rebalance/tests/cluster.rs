@@ -573,6 +573,13 @@ impl SimulatedCluster {
     /// Restarts a node, with or without its items.
     fn restart(&mut self) {
         let node_index = self.choices.below(NODE_COUNT);
+        let will_continue = self
+            .coordinators
+            .iter()
+            .any(|it| it.survives_failure_of(node_index, self));
+        if !will_continue && !self.has_record(None) {
+            return;
+        }
         if self.lost == Some(node_index) {
             if self.list.contains(&node_index) {
                 // A listed node that returns while replication is paused serves stale values, as without replication.
@@ -580,10 +587,6 @@ impl SimulatedCluster {
             }
             self.lost = None;
         }
-        let will_continue = self
-            .coordinators
-            .iter()
-            .any(|it| it.survives_failure_of(node_index, self));
         let may_lose = will_continue || self.has_record(Some(node_index));
         let is_empty = self.choices.below(2) == 0 && may_lose && self.may_lose_items(node_index);
         let down = Duration::from_millis(1 + self.choices.below(60) as u64);
