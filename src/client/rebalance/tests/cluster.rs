@@ -578,6 +578,7 @@ impl SimulatedCluster {
             .iter()
             .any(|it| it.survives_failure_of(node_index, self));
         if !will_continue && !self.has_record(None) {
+            // The restart would end the last coordinator, and no record is left from which another could resume.
             return;
         }
         if self.lost == Some(node_index) {
