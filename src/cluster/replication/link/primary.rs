@@ -359,6 +359,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
             builder.push(&Key::new(key), content);
             true
         });
+        // Both nodes take their lag from this. Until the reply to the last changes of a catch-up, the peer can ask for
+        // more items.
+        builder.batch.is_drained &= !self.has_skipped_resync && self.requests.has_offered_owed();
         for Entry { key, content } in &mut builder.batch.entries {
             if let Content::Change(source @ ChangeEvidence::Write, _) = content
                 && self.precedes_failover(key, cx)
@@ -635,8 +638,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             self.outage = Outage::since(self.sent_at, &cx.node.limits);
         }
         let has_hints = self.reads.len() >= cx.node.limits.batch_count;
-        let has_requests = session.phase == Phase::Streaming && self.requests.has_owed();
-        if has_payload && !is_drained || has_hints || has_requests {
+        if has_payload && !is_drained || has_hints {
             Pace::AtOnce
         } else {
             Pace::Streaming
@@ -658,7 +660,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             let is_queued = self.requests.push(key, is_owed, cx.queue_limit());
             self.needs_resync |= is_owed && !is_queued;
         }
-        self.has_skipped_resync &= !turn.batch.is_drained;
+        self.has_skipped_resync &= !(turn.batch.has_all_changes && turn.batch.ends_scan);
     }
 
     fn follow_backlog(&mut self, turn: &Turn, reply: &Batch, cx: &Context<'_, C>) {

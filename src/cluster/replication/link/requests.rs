@@ -44,4 +44,9 @@ impl Requests {
     pub(super) const fn has_owed(&self) -> bool {
         self.owed_count > 0
     }
+
+    /// Whether the last batch leaves no key of a catch-up behind.
+    pub(super) const fn has_offered_owed(&self) -> bool {
+        self.offered_count >= self.owed_count
+    }
 }

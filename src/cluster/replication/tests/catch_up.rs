@@ -272,15 +272,19 @@ fn missing_count(cluster: &Cluster, values: &[u64]) -> usize {
 }
 
 #[test]
-fn a_pair_is_current_only_after_the_requests_of_a_catch_up_are_answered() {
-    let (mut cluster, values) = expire_touched_replicas(20);
-    for _ in 0..100 {
-        send_batch(&mut cluster);
-        if cluster.state(0, 1) == CopyState::Current {
-            expect_replicas(&cluster, &values);
+fn both_nodes_are_current_only_after_the_requests_of_a_catch_up_are_answered() {
+    let states = |cluster: &Cluster| [cluster.state(0, 1), cluster.state(1, 0)];
+    for count in 1..=20 {
+        let (mut cluster, values) = expire_touched_replicas(count);
+        for _ in 0..100 {
+            send_batch(&mut cluster);
+            cluster.step(1, Fate::Delivered);
+            if states(&cluster).contains(&CopyState::Current) {
+                expect_replicas(&cluster, &values);
+            }
         }
+        assert_eq!(states(&cluster), [CopyState::Current; 2]);
     }
-    assert_eq!(cluster.state(0, 1), CopyState::Current);
 }
 
 #[test]
