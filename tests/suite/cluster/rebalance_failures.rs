@@ -97,7 +97,10 @@ fn a_second_change_at_the_same_time_is_refused() {
     let servers = cluster(1);
     let new = [(); 2].map(|()| Server::start(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 3000);
-    let change = start_join(&servers[0], &new[0], &["--refresh", "0.1"]);
+    // This takes about 20 seconds, so that it still runs when a busy machine has started the second command.
+    let first = ["join", &node(&new[0]), "--placement", "ketama"];
+    let slowly = ["--rate", "75", "--refresh", "0.1"];
+    let change = RunningChange::start(&servers[0], &[first, slowly].concat());
     await_items(&new[0]);
     let join = ["cluster", "join", &node(&new[1]), "--placement", "ketama"];
     larder_fails(
