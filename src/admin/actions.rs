@@ -7,6 +7,7 @@ use super::http::{HttpRequest, HttpStatus, Response};
 use super::state::{AdminState, Phase};
 use crate::limits::KEY_SIZE_MAX;
 use crate::session::{CURSOR_START, FlushRequest, LimitError, SnapshotReply};
+use crate::store::StoreConfig;
 use crate::util::key_text::{key_text, percent_decode};
 
 /// Highest log level.
@@ -42,6 +43,10 @@ pub(super) fn cache_memlimit(state: &AdminState, request: &HttpRequest<'_>) -> A
         }
         Err(LimitError::TooSmall) => Err((HttpStatus::BadRequest, "the limit is 8 MiB at least")),
         Err(LimitError::TooLarge) => Err((HttpStatus::BadRequest, "the limit is too large")),
+        Err(LimitError::Fixed) if megabytes > StoreConfig::MEMORY_LIMIT_MAX >> 20 => Err((
+            HttpStatus::BadRequest,
+            "one server holds at most 4 TiB; run several instances",
+        )),
         Err(LimitError::Fixed) => Err((
             HttpStatus::BadRequest,
             "larger than the limit at the start, or fixed by -L; restart with another -m",

@@ -236,6 +236,9 @@ impl Diagnoses<'_> {
     }
 }
 
+/// How an operator gives a cache the layout for its present memory limit. A warm restart keeps the layout.
+pub(crate) const NEW_LAYOUT_STEPS: &str = "stop larderd, delete any memory file, and start it again; set --snapshot first to keep the items";
+
 /// Whether a lowered memory limit has left so little to each shard that its partly filled pages waste much of it.
 pub(crate) const fn are_shards_too_small(memory_limit: u64, shard_count: u64) -> bool {
     const SHARD_SIZE_MIN: u64 = 8 << 20;

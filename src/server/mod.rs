@@ -458,6 +458,7 @@ impl BoundServer {
             shared.join_pair(member);
         }
         shared.apply_settings();
+        shared.warn_of_small_shards();
         let (stop_helpers, stopped) = crossbeam_channel::bounded(0);
         // From here on, dropping the server stops its threads.
         let server = Server {

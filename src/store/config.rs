@@ -41,6 +41,10 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
+    /// The highest memory limit, in bytes. The metadata of a much larger memory file would exceed its size limit.
+    #[doc(hidden)]
+    pub const MEMORY_LIMIT_MAX: u64 = 4 << 40;
+
     /// Whether a full store evicts items instead of returning errors.
     pub fn has_eviction(&self) -> bool {
         StoreSettings::of(self).evicts()

@@ -50,9 +50,14 @@ impl CommandLog {
     /// Logs a command that changed the server. `words` must not contain a key.
     pub(in crate::session) fn push(&self, words: &str, client: impl FnOnce() -> String) {
         let level = self.level();
-        if level == Level::Warn || self.changes.fetch_add(1, Ordering::Relaxed) < LINES_PER_MINUTE {
+        if level == Level::Warn || self.try_count_line() {
             log::log!(level, "changed by a client  command={words:?} {}", client());
         }
+    }
+
+    /// Counts a line that a command causes. Returns false if this minute has had too many.
+    pub(in crate::session) fn try_count_line(&self) -> bool {
+        self.changes.fetch_add(1, Ordering::Relaxed) < LINES_PER_MINUTE
     }
 
     /// Records a `flush_all`, so that the diagnosis can explain the misses that follow.

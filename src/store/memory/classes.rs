@@ -24,6 +24,9 @@ use crate::config::StoreConfig;
 use crate::item;
 use crate::item::{CONTINUATION_HEADER_SIZE, HEADER_SIZE, ItemSpec, LOGICAL_CAS, LOGICAL_OVERHEAD};
 
+/// A shard with fewer pages cannot afford a partly filled one for each of the usual chunk sizes.
+pub(crate) const FEW_PAGES: u64 = 128;
+
 /// memcached aligns class sizes to this.
 const WIRE_ALIGN: u32 = 8;
 
@@ -74,8 +77,8 @@ impl ChunkSizes {
     /// Chooses finer chunk sizes for shards with more pages.
     pub(crate) fn for_pages(pages_per_shard: u64) -> Self {
         let growth = match pages_per_shard {
-            0..128 => 4.0,
-            128..256 => 1.12,
+            0..FEW_PAGES => 4.0,
+            FEW_PAGES..256 => 1.12,
             // A growth of 1.03 wastes less memory per item, but fewer items fit overall, because each rare size ties up
             // a page in every shard.
             _ => 1.06,
@@ -95,9 +98,7 @@ impl ChunkSizes {
         };
         let size = size
             .clamp(CONTINUATION_SIZE_MIN.min(chunk_max), size_max)
-            .min(CHUNK_SIZE_MAX)
-            // This matters only in a cache of many terabytes.
-            .max(page.grain);
+            .min(CHUNK_SIZE_MAX);
         Chain {
             small: page.chunk_size(page.room() / size),
             bulk: None,

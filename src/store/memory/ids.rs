@@ -49,6 +49,13 @@ impl fmt::Display for PageId {
     }
 }
 
+/// A page in any arena of a store. A [`PageId`] alone is relative to the arena of its shard.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) struct ArenaPage {
+    pub(crate) arena: usize,
+    pub(crate) page: PageId,
+}
+
 /// Identifies a chunk class: one of the chunk sizes that the store allocates. Clients never see this number. They see
 /// memcached's slab classes, which are coarser and have a `u8` as their id.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

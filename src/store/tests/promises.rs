@@ -1,5 +1,5 @@
 //! What the store promises when memory is full. Each promise is checked under every policy that makes it, with 1 and 16
-//! shards, with small and large values, and with and without a flash tier.
+//! shards, in one arena and in several, with small and large values, and with and without a flash tier.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use super::{SET, later, noise, run_maintenance};
 use crate::compress::tests::page;
 use crate::flash::{FlashBucket, FlashPages, PickRule};
 use crate::item::State;
+use crate::memory::geometry::Geometry;
 use crate::testing::{self, value_of};
 use crate::{Build, LruPolicy, Put, PutStatus, Store, StoreMemory};
 use Policy::{Disabled, Flat, NoEviction, S3Fifo, Segmented, VolatileTtl};
@@ -42,6 +43,9 @@ promises! {
 
 const MEMORY: usize = 16 << 20;
 
+/// The number of shards, and log2 of the number of arenas.
+const LAYOUTS: [(usize, u32); 3] = [(1, 0), (16, 0), (16, 3)];
+
 const SMALL: usize = 2000;
 const LARGE: usize = 60_000;
 const TOO_LARGE: usize = 1 << 20;
@@ -71,6 +75,7 @@ enum Policy {
 struct Case {
     policy: Policy,
     shards: usize,
+    arena_shift: u32,
     /// The size of the values that the promise is about, and of those that compete with them.
     size: usize,
     other_size: usize,
@@ -81,11 +86,15 @@ struct Case {
 fn check(policies: &[Policy], promise: fn(&mut Cache) -> usize) {
     let mut broken = Vec::new();
     for &policy in policies {
-        for (shards, has_flash) in [(1, false), (1, true), (16, false), (16, true)] {
+        for (shards, arena_shift, has_flash) in LAYOUTS
+            .into_iter()
+            .flat_map(|(shards, shift)| [false, true].map(|flash| (shards, shift, flash)))
+        {
             for (size, other_size) in [(SMALL, LARGE), (LARGE, SMALL)] {
                 let case = Case {
                     policy,
                     shards,
+                    arena_shift,
                     size,
                     other_size,
                     has_flash,
@@ -253,6 +262,10 @@ impl Cache {
         }
         let build = Build {
             shards: Some(case.shards),
+            geometry: Some(Geometry {
+                arena_shift: case.arena_shift,
+                ..Geometry::new(config.memory_limit, case.shards)
+            }),
             ..Build::default()
         };
         let store = Store::build(&config, &StoreMemory::Anonymous, &build).unwrap();

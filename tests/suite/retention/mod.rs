@@ -14,6 +14,7 @@ mod setting;
 mod store;
 mod workload;
 
+use crate::any_limit::host_allows;
 use crate::support::scale::{chosen_seed, everyday_or, scaled};
 use daemon::Daemon;
 use search::{Cache, violations_across};
@@ -72,6 +73,23 @@ fn the_store_keeps_recent_items() {
         &SMALL,
         SimulatedStore::new,
     );
+}
+
+#[test]
+fn the_store_keeps_recent_items_in_several_arenas() {
+    larder_test_support::long_running!();
+    let layout = Layout {
+        arenas: 8,
+        ..Layout::new(128, 16)
+    };
+    if host_allows(layout.first_megabytes() as u64) {
+        search(
+            scaled(1, 4, 20),
+            Workload::random,
+            &[layout],
+            SimulatedStore::new,
+        );
+    }
 }
 
 #[test]

@@ -118,18 +118,25 @@ pub(super) enum Policy {
 pub(super) struct Layout {
     pub(super) megabytes: usize,
     pub(super) shards: usize,
+    pub(super) arenas: usize,
 }
 
 impl Layout {
     pub(super) const fn new(megabytes: usize, shards: usize) -> Self {
-        Self { megabytes, shards }
+        Self {
+            megabytes,
+            shards,
+            arenas: 1,
+        }
     }
 
-    /// The memory limit to start with, in MiB. It determines the number of shards, and is then changed to the real one.
+    /// The memory limit to start with, in MiB. It determines the number of shards and arenas, and is then changed to
+    /// the real one.
     pub(super) fn first_megabytes(self) -> usize {
-        match self.shards {
-            1 => self.megabytes.min(32),
-            shards => self.megabytes.max(32 * shards),
+        match (self.shards, self.arenas) {
+            (1, _) => self.megabytes.min(32),
+            (shards, 1) => self.megabytes.max(32 * shards),
+            (_, arenas) => 4096 * arenas,
         }
     }
 }

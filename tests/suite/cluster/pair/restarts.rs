@@ -9,6 +9,7 @@ use super::application::{Application, Reader, key};
 use super::failover::{assert_has_all, start_all};
 use super::{Pair, Role};
 use crate::admin::request;
+use crate::any_limit::{GIB, host_allows};
 use crate::support::process::wait_until;
 use crate::support::third_party::needs;
 use crate::support::{Supervisor, path_text, text_file};
@@ -41,6 +42,23 @@ fn no_session_is_lost_if_both_nodes_reboot_and_the_standby_starts_first() {
     let reads = application.read(sessions.clone(), 1);
     assert!(reads.are_all_hits(), "{reads:?}\n{}", pair.logs());
     assert_has_all(&pair, Role::Primary, sessions, 1);
+}
+
+#[test]
+fn nodes_with_several_arenas_refill_each_other() {
+    larder_test_support::long_running!();
+    if !host_allows(128 * GIB) {
+        return;
+    }
+    let sessions = 0..2000;
+    let mut pair = Pair::start(&["-m128g"]);
+    Application::new(pair.address(Role::Primary)).write(sessions.clone(), 1);
+    for role in [Role::Primary, Role::Standby, Role::Primary] {
+        pair.stop(role, Signal::TERM);
+        pair.start_node(role, &[]);
+        pair.await_current();
+        assert_has_all(&pair, Role::Primary, sessions.clone(), 1);
+    }
 }
 
 /// An administrator restarts one node, and the other as soon as `systemctl` returns.

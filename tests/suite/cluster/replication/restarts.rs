@@ -5,6 +5,7 @@ use rustix::process::Signal;
 use super::keys::Keys;
 use super::nodes::Cluster;
 use super::{RULE, set, value};
+use crate::any_limit::{GIB, host_allows};
 use crate::cluster::rebalance::name;
 use crate::support::cli::larder_ok;
 use crate::support::process::wait_until;
@@ -29,6 +30,19 @@ fn a_rolling_restart_without_kept_memory_loses_no_session() {
     larder_test_support::long_running!();
     let mut cluster = Cluster::start(3, &[RULE]);
     let sessions = Keys::sessions(0..6000);
+    sessions.write(&cluster, "1");
+    restart_in_turn(&mut cluster);
+    sessions.expect(&cluster, Some("1"));
+}
+
+#[test]
+fn a_rolling_restart_of_nodes_with_several_arenas_loses_no_session() {
+    larder_test_support::long_running!();
+    if !host_allows(128 * GIB) {
+        return;
+    }
+    let mut cluster = Cluster::start(2, &[RULE, "-m128g"]);
+    let sessions = Keys::sessions(0..2000);
     sessions.write(&cluster, "1");
     restart_in_turn(&mut cluster);
     sessions.expect(&cluster, Some("1"));

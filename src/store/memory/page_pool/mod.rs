@@ -3,19 +3,30 @@
 //! One pool serves all shards. Its lock is taken inside a shard's lock, never the other way round. A request takes it
 //! only when pages change their owner, and then once for all the pages that a large value needs. The page counts are
 //! also published in atomics, so that the workers of a full store find the pool empty without writing to shared memory.
+//!
+//! # Several arenas
+//!
+//! A shard can use only the pages of its own arena, but the limit is that of all arenas together. Otherwise a few huge
+//! values would fill one arena while others have room. Memory *migrates* between arenas: one takes a page that is not
+//! resident, and another returns the memory of a free page to the system. That costs system calls and page faults, so
+//! a full store leaves a little free memory where it is, and evicts old items instead. See [`Pool::take_stranded`].
 
-use std::collections::VecDeque;
+mod lists;
+#[cfg(test)]
+mod tests;
+
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use arrayvec::ArrayVec;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::arena::{Arena, ShardMemory};
 use super::geometry::Geometry;
-use super::ids::{ChunkClassId, PageId};
+use super::ids::{ArenaPage, ChunkClassId, PageId};
 use crate::progress::Progress;
+use lists::PageLists;
 
 /// While the store grows, at most `1 / AHEAD_SHARE` of the memory limit is prefaulted in advance.
 const AHEAD_SHARE: u32 = 8;
@@ -34,22 +45,32 @@ pub(crate) type PageBatch = ArrayVec<PageId, BATCH_PAGES_MAX>;
 
 #[derive(Debug)]
 pub(crate) struct Pool {
-    arena: Arc<Arena>,
+    arenas: Box<[Arc<Arena>]>,
+    geometry: Geometry,
     lists: CacheAligned<Mutex<PageLists>>,
-    /// The number of lent pages in the low half, and of warm pages in the high half. They share a word so that their
-    /// sum is consistent.
-    counts: CacheAligned<AtomicU64>,
+    published: CacheAligned<Published>,
+    /// Shared with [`PageLists`].
+    ready_in: Arc<[AtomicU32]>,
     /// Mirrors [`PageLists::limit`].
     limit: AtomicU32,
     /// The number of pages that each shard has. Each count is written under the lock of its shard.
     lent_to: Box<[AtomicU32]>,
 }
 
+/// What workers read of the page lists without their lock.
+#[derive(Debug)]
+struct Published {
+    /// The number of lent pages in the low half, and of warm pages in the high half. They share a word so that their
+    /// sum is consistent.
+    counts: AtomicU64,
+    may_grow_arena: AtomicBool,
+}
+
 /// A page that one shard has given up. It still counts as lent, so it can go to another shard even while the pool is
 /// above its limit.
 #[derive(Debug)]
 #[must_use = "the page is lost unless a shard or the pool takes it"]
-pub(crate) struct PageInTransit(PageId);
+pub(crate) struct PageInTransit(ArenaPage);
 
 /// Gives a frequently written value cache lines of its own, away from the fields that every request reads.
 #[derive(Debug)]
@@ -78,35 +99,17 @@ impl DerefMut for ListsGuard<'_> {
 
 impl Drop for ListsGuard<'_> {
     fn drop(&mut self) {
-        let counts = (self.warm.len() as u64) << 32 | u64::from(self.lent);
-        let published = &self.pool.counts.0;
+        let counts = u64::from(self.warm()) << 32 | u64::from(self.lent);
+        let may_grow = self.may_grow_arena();
+        let published = &self.pool.published.0;
         // Storing an unchanged value would still invalidate the cache line on all other cores.
-        if published.load(Ordering::Relaxed) != counts {
-            published.store(counts, Ordering::Relaxed);
+        if published.counts.load(Ordering::Relaxed) != counts {
+            published.counts.store(counts, Ordering::Relaxed);
+        }
+        if published.may_grow_arena.load(Ordering::Relaxed) != may_grow {
+            published.may_grow_arena.store(may_grow, Ordering::Relaxed);
         }
     }
-}
-
-#[derive(Debug)]
-struct PageLists {
-    /// Free pages that have been used before and are still resident.
-    warm: Vec<PageId>,
-    /// Free pages that were prefaulted ahead of their first use. The last one may still be in progress.
-    ahead: VecDeque<PageId>,
-    /// Pages above the limit, whose memory is about to be returned to the system.
-    condemned: Vec<PageId>,
-    /// Pages whose memory has been returned to the system.
-    cold: Vec<PageId>,
-    /// The first page that was never used.
-    fresh: PageId,
-    lent: u32,
-    /// Number of pages that were recently lent to a shard for the first time, a measure of how fast the store grows. It
-    /// is halved every second.
-    recent: u32,
-    /// Maximum number of pages that may be lent.
-    limit: u32,
-    /// Pages that were lent above the limit on purpose, and are not taken back.
-    overdraft: u32,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -119,22 +122,18 @@ pub(crate) struct PoolState {
 
 impl Pool {
     /// `limit` is in pages and includes page 0.
-    pub(crate) fn new(arena: Arc<Arena>, limit: u32, shard_count: usize) -> Self {
+    pub(crate) fn new(arenas: &[Arc<Arena>], limit: u32, shard_count: usize) -> Self {
+        let ready_in: Arc<[_]> = arenas.iter().map(|_| AtomicU32::new(0)).collect();
+        let lists = PageLists::new(lendable(limit), Arc::clone(&ready_in));
         Self {
-            arena,
-            lists: CacheAligned(Mutex::new(PageLists {
-                warm: Vec::new(),
-                ahead: VecDeque::new(),
-                condemned: Vec::new(),
-                cold: Vec::new(),
-                // Page 0 is never lent: handle 0 means "none".
-                fresh: PageId::new(1),
-                lent: 0,
-                recent: 0,
-                limit: lendable(limit),
-                overdraft: 0,
-            })),
-            counts: CacheAligned(AtomicU64::new(0)),
+            arenas: arenas.into(),
+            geometry: arenas[0].geometry(),
+            lists: CacheAligned(Mutex::new(lists)),
+            published: CacheAligned(Published {
+                counts: AtomicU64::new(0),
+                may_grow_arena: AtomicBool::new(true),
+            }),
+            ready_in,
             limit: AtomicU32::new(lendable(limit)),
             lent_to: (0..shard_count).map(|_| AtomicU32::new(0)).collect(),
         }
@@ -147,35 +146,40 @@ impl Pool {
         }
     }
 
-    /// Lends the pages of a restored memory file to their shards. Must run before any other page is lent. Returns false
-    /// if `owners` is invalid.
+    /// The number of the arena that has the pages of a shard.
+    pub(crate) fn arena_of(&self, shard: usize) -> usize {
+        shard * self.arenas.len() / self.lent_to.len()
+    }
+
+    /// See [`PageLists::scatter`].
+    #[cfg(test)]
+    pub(crate) fn scatter(&self, count: u32) {
+        self.lock().scatter(count, self.geometry.page_count);
+    }
+
+    /// Lends the pages of a restored memory file to their shards, and releases the memory of all others. Must run
+    /// before any other page is lent. Returns false if `owners` is invalid.
     pub(crate) fn try_lend_restored_pages(
         &self,
         shards: &mut [ShardMemory],
         owners: &[(PageId, usize)],
     ) -> bool {
         let mut state = self.lock();
-        let geometry = self.arena.geometry();
-        let mut owner_of = std::collections::BTreeMap::new();
-        for (page, owner) in owners {
-            let is_free = owner_of.insert(*page, *owner).is_none();
-            if !is_free
-                || page.is_none()
-                || page.number() >= geometry.page_count
-                || *owner >= shards.len()
-            {
-                return false;
+        for owners in owners.chunk_by(|a, b| self.arena_of(a.1) == self.arena_of(b.1)) {
+            let mut owners = owners.to_vec();
+            owners.sort_unstable();
+            for (page, owner) in owners {
+                let arena = self.arena_of(owner);
+                if page < state.fresh(arena) || page.number() >= self.geometry.page_count {
+                    return false;
+                }
+                let unused = state.skip_to(ArenaPage { arena, page });
+                self.arenas[arena].discard_all(unused);
+                self.assign(&mut shards[owner], page);
             }
         }
-        for (page, owner) in &owner_of {
-            // No shard owns the pages between the previous restored page and this one, so release them.
-            for unused in (state.fresh.number()..page.number()).map(PageId::new) {
-                self.arena.discard(unused);
-                state.cold.push(unused);
-            }
-            self.assign(&mut shards[*owner], *page);
-            state.fresh = page.next();
-            state.lent += 1;
+        for arena in &self.arenas {
+            arena.release_file_from(state.fresh(arena.number()));
         }
         true
     }
@@ -183,21 +187,60 @@ impl Pool {
     /// Lends a page to a shard. Returns `None` at the memory limit.
     #[inline]
     pub(crate) fn take(&self, memory: &mut ShardMemory) -> Option<PageId> {
+        if !self.has_page_for(memory) {
+            return None;
+        }
+        self.take_within_limit(memory)
+    }
+
+    /// Like [`Self::take`], but even if the last free memory must migrate from another arena. This is for a request
+    /// that would otherwise fail, or evict a recent item.
+    pub(crate) fn take_stranded(&self, memory: &mut ShardMemory) -> Option<PageId> {
         if self.is_exhausted() {
             return None;
         }
-        self.lend_within_limit(&mut self.lock(), memory)
+        self.take_within_limit(memory)
+    }
+
+    fn take_within_limit(&self, memory: &mut ShardMemory) -> Option<PageId> {
+        let mut state = self.lock();
+        if state.lent >= state.limit {
+            return None;
+        }
+        let resident = state.resident();
+        let page = self.lend(&mut state, memory);
+        self.end_migration(state, resident);
+        page
     }
 
     /// Lends up to `count` pages to a shard under one lock, as far as the memory limit allows.
     pub(crate) fn take_batch(&self, memory: &mut ShardMemory, count: usize) -> PageBatch {
-        if self.is_exhausted() {
-            return PageBatch::new();
+        let mut pages = PageBatch::new();
+        if !self.has_page_for(memory) {
+            return pages;
         }
         let mut state = self.lock();
-        std::iter::from_fn(|| self.lend_within_limit(&mut state, memory))
-            .take(count.min(BATCH_PAGES_MAX))
-            .collect()
+        let mut available = state.limit.saturating_sub(state.lent);
+        if !state.may_grow_arena() {
+            available = available.min(state.ready_in(memory.arena().number()));
+        }
+        let resident = state.resident();
+        let count = count.min(BATCH_PAGES_MAX).min(available as usize);
+        pages.extend((0..count).map_while(|_| self.lend(&mut state, memory)));
+        self.end_migration(state, resident);
+        pages
+    }
+
+    /// Unlocks the lists, and returns the memory by which lending has exceeded the limit. Leaving that to maintenance
+    /// would let a burst of huge values exceed a container.
+    #[inline]
+    fn end_migration(&self, state: ListsGuard<'_>, resident_before: u32) {
+        let allowed = state.limit.max(resident_before);
+        let migrated = state.resident().saturating_sub(allowed);
+        drop(state);
+        if migrated > 0 {
+            let _ = self.discard_some(migrated);
+        }
     }
 
     #[inline]
@@ -206,11 +249,12 @@ impl Pool {
         state.lent >= state.limit
     }
 
-    fn lend_within_limit(&self, state: &mut PageLists, memory: &mut ShardMemory) -> Option<PageId> {
-        if state.lent >= state.limit {
-            return None;
-        }
-        self.lend(state, memory)
+    /// Whether [`Self::take`] can be expected to succeed. Takes no lock.
+    #[inline]
+    pub(crate) fn has_page_for(&self, memory: &ShardMemory) -> bool {
+        !self.is_exhausted()
+            && (self.published.0.may_grow_arena.load(Ordering::Relaxed)
+                || self.ready_in[memory.arena().number()].load(Ordering::Relaxed) > 0)
     }
 
     /// Like [`Self::take`], but may exceed the limit by up to [`OVERDRAFT_PAGES`] pages.
@@ -224,19 +268,9 @@ impl Pool {
         Some(page)
     }
 
+    #[inline]
     fn lend(&self, state: &mut PageLists, memory: &mut ShardMemory) -> Option<PageId> {
-        let page = match state.warm.pop() {
-            Some(page) => page,
-            None => {
-                state.recent += 1;
-                let ready = state.ahead.pop_front().or_else(|| state.condemned.pop());
-                match ready {
-                    Some(page) => page,
-                    None => self.take_nonresident(state)?,
-                }
-            }
-        };
-        state.lent += 1;
+        let page = state.take(memory.arena())?;
         self.assign(memory, page);
         Some(page)
     }
@@ -250,37 +284,31 @@ impl Pool {
     pub(crate) fn send(&self, memory: &mut ShardMemory, page: PageId) -> PageInTransit {
         memory.give(page);
         self.lent_to[memory.shard_number()].fetch_sub(1, Ordering::Relaxed);
-        PageInTransit(page)
+        let arena = memory.arena().number();
+        PageInTransit(ArenaPage { arena, page })
     }
 
-    /// Lends a page to a shard, regardless of the limit.
-    pub(crate) fn receive(&self, memory: &mut ShardMemory, page: PageInTransit) -> PageId {
-        self.assign(memory, page.0);
-        page.0
+    /// Lends a page to a shard, regardless of the limit. The memory of a page in another arena migrates, which fails
+    /// if the shard's own arena cannot grow.
+    pub(crate) fn receive(
+        &self,
+        memory: &mut ShardMemory,
+        PageInTransit(sent): PageInTransit,
+    ) -> Option<PageId> {
+        if sent.arena == memory.arena().number() {
+            self.assign(memory, sent.page);
+            return Some(sent.page);
+        }
+        self.arenas[sent.arena].discard(sent.page);
+        let mut state = self.lock();
+        state.add_cold(sent);
+        state.lent -= 1;
+        self.lend(&mut state, memory)
     }
 
     /// Like [`Self::give`], for a page that has already left its shard.
     pub(crate) fn retire(&self, page: PageInTransit) {
-        self.lock().take_back(page);
-    }
-
-    /// Takes a page that is not resident yet. Prefers addresses that have been used before, because the kernel may back
-    /// the whole of a partly used range with memory.
-    fn take_nonresident(&self, state: &mut PageLists) -> Option<PageId> {
-        let page = match state.cold.pop() {
-            Some(page) => page,
-            None if state.fresh.number() < self.arena.geometry().page_count => {
-                let page = state.fresh;
-                state.fresh = page.next();
-                page
-            }
-            None => return None,
-        };
-        if self.arena.try_claim(page) {
-            return Some(page);
-        }
-        state.cold.push(page);
-        None
+        self.lock().take_back(page.0);
     }
 
     /// Takes a page back from a shard. If the pool is above the limit, the page's memory will be returned to the
@@ -296,13 +324,13 @@ impl Pool {
         }
         let mut state = self.lock();
         for &page in pages {
-            state.take_back(self.send(memory, page));
+            state.take_back(self.send(memory, page).0);
         }
     }
 
     /// Returns the memory of an index page to the system, and stops counting the page as lent.
     pub(crate) fn suspend_index_page(&self, memory: &mut ShardMemory, page: PageId) {
-        self.arena.discard_index_page(page);
+        memory.arena().discard_index_page(page);
         self.lent_to[memory.shard_number()].fetch_sub(1, Ordering::Relaxed);
         self.lock().count_return();
     }
@@ -315,10 +343,11 @@ impl Pool {
         suspended: PageId,
         free: PageId,
     ) -> bool {
-        let has_space = self.arena.try_claim(suspended);
+        let has_space = memory.arena().try_claim(suspended);
         if has_space {
             memory.give(free);
-            self.lock().condemned.push(free);
+            let arena = memory.arena().number();
+            self.lock().condemn(ArenaPage { arena, page: free });
         }
         has_space
     }
@@ -333,25 +362,38 @@ impl Pool {
         self.state().limit >> self.lent_to.len().ilog2()
     }
 
-    /// Walks through the memory, and skips `gap(page)` pages after each one that it visits. Returns the visited pages
-    /// that hold items, each with the number of its shard. They can change their owner at any time.
-    pub(crate) fn some_data_pages(
-        &self,
-        gap: impl Fn(PageId) -> u32,
-    ) -> impl Iterator<Item = (PageId, usize)> {
-        let end = self.lock().fresh;
-        let next = move |page: &PageId| Some(PageId::new(page.number() + 1 + gap(*page)));
-        let pages = std::iter::successors(Some(PageId::NONE), next).skip(1);
-        let pages = pages.take_while(move |page| *page < end);
-        pages.filter_map(|page| Some((page, self.arena.shard_of_data_page(page)?)))
+    /// Walks through all arenas, and skips `gap(position)` pages after each one that it visits. Returns the visited
+    /// pages that hold items, each with the number of its shard. They can change their owner at any time.
+    pub(crate) fn some_data_pages(&self, gap: impl Fn(u32) -> u32) -> Vec<(PageId, usize)> {
+        let mut pages = Vec::new();
+        let mut start = 0;
+        let mut position = 1 + gap(0);
+        for arena in &self.arenas {
+            let end = start + self.lock().fresh(arena.number()).number();
+            while position < end {
+                let page = PageId::new(position - start);
+                pages.extend(arena.shard_of_data_page(page).map(|shard| (page, shard)));
+                position += 1 + gap(position);
+            }
+            start = end;
+        }
+        pages
     }
 
     /// The first page after this one that holds items, with the number of its shard. It can change its owner at any
     /// time.
-    pub(crate) fn next_data_page(&self, after: PageId) -> Option<(PageId, usize)> {
-        let end = self.lock().fresh.number();
-        let mut pages = (after.number() + 1..end).map(PageId::new);
-        pages.find_map(|page| Some((page, self.arena.shard_of_data_page(page)?)))
+    pub(crate) fn next_data_page(&self, after: ArenaPage) -> Option<(ArenaPage, usize)> {
+        let mut first = after.page.number() + 1;
+        for arena in after.arena..self.arenas.len() {
+            let end = self.lock().fresh(arena).number();
+            for page in (first..end).map(PageId::new) {
+                if let Some(shard) = self.arenas[arena].shard_of_data_page(page) {
+                    return Some((ArenaPage { arena, page }, shard));
+                }
+            }
+            first = 1;
+        }
+        None
     }
 
     /// A page in which this shard has items, with its chunk class. `draw` returns a random number below its argument.
@@ -360,7 +402,7 @@ impl Pool {
         memory: &ShardMemory,
         draw: impl FnOnce(u32) -> u32,
     ) -> Option<(PageId, ChunkClassId)> {
-        let end = self.lock().fresh.number();
+        let end = self.lock().fresh(memory.arena().number()).number();
         let start = draw(end);
         let mut pages = (start..end).chain(0..start).map(PageId::new);
         pages.find_map(|page| Some((page, memory.class_of_data_page(page)?)))
@@ -378,20 +420,11 @@ impl Pool {
     pub(crate) fn discard_some(&self, step: u32) -> Progress {
         for _ in 0..step {
             // Do not hold the lock during the system call.
-            let page = {
-                let state = &mut *self.lock();
-                if state.resident() > state.limit
-                    && let Some(page) = state.ahead.pop_back().or_else(|| state.warm.pop())
-                {
-                    state.condemned.push(page);
-                }
-                match state.condemned.pop() {
-                    Some(page) => page,
-                    None => return Progress::Done,
-                }
+            let Some(excess) = self.lock().take_excess() else {
+                return Progress::Done;
             };
-            self.arena.discard(page);
-            self.lock().cold.push(page);
+            self.arenas[excess.arena].discard(excess.page);
+            self.lock().add_cold(excess);
         }
         Progress::More
     }
@@ -399,11 +432,12 @@ impl Pool {
     /// Like [`Self::set_limit`], but in bytes. Returns false if the limit exceeds the reserved address space or the
     /// host's commit limit, or if the excess memory cannot be returned to the system.
     pub(crate) fn try_set_limit_bytes(&self, bytes: u64) -> bool {
-        let geometry = self.arena.geometry();
+        let geometry = self.geometry;
         let limit = u32::try_from(bytes >> geometry.page_shift).unwrap_or(u32::MAX);
-        let is_possible = limit < geometry.page_count
+        let part = geometry.per_arena(limit);
+        let is_possible = part < geometry.page_count
             && (geometry.can_discard() || lendable(limit) >= self.lock().resident())
-            && self.arena.commit(limit).is_ok();
+            && self.arenas.iter().all(|arena| arena.commit(part).is_ok());
         if is_possible {
             self.set_limit(limit);
         }
@@ -411,18 +445,18 @@ impl Pool {
     }
 
     pub(crate) fn geometry(&self) -> Geometry {
-        self.arena.geometry()
+        self.geometry
     }
 
     pub(crate) fn page_size(&self) -> u64 {
-        self.arena.page_size() as u64
+        1 << self.geometry.page_shift
     }
 
     /// Whether the pool is nearly exhausted. The threshold is twice the reserve of free pages that a flash tier keeps,
     /// so that it is also reached with a flash tier.
     pub(crate) fn is_nearly_full(&self) -> bool {
         let state = self.state();
-        state.lent + 2 * state.limit / FLASH_RESERVE_SHARE >= state.limit
+        state.lent + state.limit / (FLASH_RESERVE_SHARE / 2) >= state.limit
     }
 
     /// Whether the free pages are down to the reserve that the flash tier keeps for new items.
@@ -451,7 +485,7 @@ impl Pool {
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "the low half is wanted")]
     pub(crate) fn state(&self) -> PoolState {
-        let counts = self.counts.0.load(Ordering::Relaxed);
+        let counts = self.published.0.counts.load(Ordering::Relaxed);
         PoolState {
             lent: counts as u32,
             warm: (counts >> 32) as u32,
@@ -470,7 +504,7 @@ impl Pool {
         for _ in 0..step {
             // Do not hold the lock during the system call.
             match self.reserve_ahead(count) {
-                Some(page) => self.arena.populate(page),
+                Some(ahead) => self.arenas[ahead.arena].populate(ahead.page),
                 None => return Progress::Done,
             }
         }
@@ -480,16 +514,13 @@ impl Pool {
     /// Selects the next page to prefault, if one is needed. The page can be lent at once, because prefaulting does not
     /// change its content. If it were withheld, a worker could take one more page than the limit has, which would
     /// allocate another huge page.
-    fn reserve_ahead(&self, count: u32) -> Option<PageId> {
+    fn reserve_ahead(&self, count: u32) -> Option<ArenaPage> {
         let state = &mut *self.lock();
-        let ready = state.warm.len() + state.ahead.len();
         let wanted = state.recent.min(state.limit / AHEAD_SHARE).max(count);
-        if ready >= wanted as usize || state.resident() >= state.limit {
+        if state.ready() >= wanted || state.resident() >= state.limit {
             return None;
         }
-        let page = self.take_nonresident(state)?;
-        state.ahead.push_back(page);
-        Some(page)
+        state.add_ahead(&self.arenas)
     }
 }
 
@@ -497,89 +528,4 @@ impl Pool {
 /// resident too, and lending one more page would allocate another huge page.
 fn lendable(limit: u32) -> u32 {
     limit.saturating_sub(1).max(1)
-}
-
-impl PageLists {
-    fn count_return(&mut self) {
-        self.lent -= 1;
-        self.overdraft = self.overdraft.saturating_sub(1);
-    }
-
-    fn take_back(&mut self, PageInTransit(page): PageInTransit) {
-        self.count_return();
-        if self.resident() >= self.limit {
-            self.condemned.push(page);
-        } else {
-            self.warm.push(page);
-        }
-    }
-
-    /// Pages backed by memory.
-    fn resident(&self) -> u32 {
-        let ready =
-            u32::try_from(self.warm.len() + self.ahead.len()).expect("page ids have 32 bits");
-        self.lent + ready
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::arena::shard_memories;
-    use super::*;
-
-    fn arena() -> Arc<Arena> {
-        let geometry = Geometry {
-            page_shift: 16,
-            grain_shift: 2,
-            page_count: 1000,
-        };
-        Arc::new(Arena::reserve(geometry, false).unwrap())
-    }
-
-    #[test]
-    fn an_exhausted_pool_answers_without_its_lock() {
-        let arena = arena();
-        let pool = Pool::new(Arc::clone(&arena), 11, 1);
-        let memory = &mut shard_memories(&arena, 1)[0];
-        assert_eq!(pool.take_batch(memory, 4).len(), 4);
-        let pages = pool.take_batch(memory, usize::MAX);
-        assert_eq!(pages.len(), 6);
-        // Each of the following calls would deadlock if it took the lock.
-        let guard = pool.lock();
-        assert_eq!(pool.take(memory), None);
-        assert!(pool.take_batch(memory, 2).is_empty());
-        assert!(pool.is_short() && pool.is_nearly_full());
-        assert_eq!(pool.state().lent, 10);
-        drop(guard);
-        pool.give_batch(memory, &pages);
-        let expected = PoolState {
-            lent: 4,
-            warm: 6,
-            limit: 10,
-        };
-        assert_eq!(pool.state(), expected);
-        assert!(pool.take(memory).is_some());
-    }
-
-    #[test]
-    fn a_page_that_is_being_prefaulted_does_not_extend_the_used_range() {
-        let arena = arena();
-        let pool = Pool::new(Arc::clone(&arena), 32, 1);
-        let memory = &mut shard_memories(&arena, 1)[0];
-        assert!(pool.reserve_ahead(1).is_some());
-        let pages = pool.take_batch(memory, usize::MAX);
-        assert_eq!(pages.iter().max(), Some(&PageId::new(31)));
-    }
-
-    #[test]
-    fn repeated_changes_of_the_limit_reuse_addresses() {
-        let pool = Pool::new(arena(), 100, 1);
-        for _ in 0..50 {
-            pool.set_limit(100);
-            while pool.warm_up(100, 8).has_more() {}
-            pool.set_limit(10);
-            while pool.discard_some(8).has_more() {}
-        }
-        assert!(pool.lock().fresh <= PageId::new(101));
-    }
 }
