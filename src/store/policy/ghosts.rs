@@ -5,26 +5,41 @@
 //! which a new tag displaces the oldest. About one key in eight thousand is a false positive, whose item is merely kept
 //! a little longer.
 
+use larder_base::util::mapping::map_sparse;
+use memmap2::MmapMut;
+use zerocopy::FromBytes;
+
 /// Tags per line: 16 bytes.
 const LINE: usize = 8;
+
+type Line = [u16; LINE];
 
 /// The ghost queue. It allocates no memory until [`Self::resize`] is called.
 #[derive(Debug, Default)]
 pub(crate) struct Ghosts {
-    lines: Vec<[u16; LINE]>,
+    /// The allocator would keep the memory of every table that has been outgrown.
+    lines: Option<MmapMut>,
 }
 
 impl Ghosts {
     /// Makes room for at least this many keys, at two to four bytes each. The table is reallocated only if it is too
     /// small, or at least four times too large. Reallocating it drops all keys.
     pub(crate) fn resize(&mut self, keys: usize) {
-        let lines = match keys {
+        let size = match keys {
             0 => 0,
-            _ => keys.div_ceil(LINE).next_power_of_two(),
+            _ => keys.div_ceil(LINE).next_power_of_two() * size_of::<Line>(),
         };
-        if lines > self.lines.len() || lines * 4 <= self.lines.len() {
-            self.lines = vec![[0; LINE]; lines];
+        if size == 0 {
+            self.lines = None;
+        } else if size > self.size() || size * 4 <= self.size() {
+            // Without address space for a table, no key is remembered.
+            self.lines = map_sparse(size).ok();
         }
+    }
+
+    /// The memory of the table, in bytes.
+    pub(crate) fn size(&self) -> usize {
+        self.lines.as_ref().map_or(0, |lines| lines.len())
     }
 
     /// The line and the tag for a hash. A tag is never zero, which marks an empty position.
@@ -32,10 +47,11 @@ impl Ghosts {
         clippy::cast_possible_truncation,
         reason = "some of the bits are wanted"
     )]
-    fn line_and_tag(&mut self, hash: u64) -> Option<(&mut [u16; LINE], u16)> {
-        let last = self.lines.len().checked_sub(1)?;
+    fn line_and_tag(&mut self, hash: u64) -> Option<(&mut Line, u16)> {
+        let lines = <[Line]>::mut_from_bytes(self.lines.as_mut()?).expect("whole, aligned lines");
+        let last = lines.len() - 1;
         let tag = ((hash >> 32) as u16).max(1);
-        Some((&mut self.lines[hash as usize & last], tag))
+        Some((&mut lines[hash as usize & last], tag))
     }
 
     pub(crate) fn remember(&mut self, hash: u64) {

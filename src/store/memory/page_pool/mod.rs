@@ -352,6 +352,22 @@ impl Pool {
         has_space
     }
 
+    /// Counts a table of a shard as lent pages, although it lies outside the arenas. Must be called when its size in
+    /// bytes changes. If the table exceeds the limit, maintenance takes other pages back.
+    pub(crate) fn charge_table(&self, memory: &ShardMemory, size_before: usize, size: usize) {
+        let [before, after] = [size_before, size].map(|size| {
+            u32::try_from(size >> self.geometry.page_shift)
+                .expect("a table is smaller than the store")
+        });
+        if before == after {
+            return;
+        }
+        let shard = memory.shard_number();
+        self.lent_to[shard].store(self.lent_to(shard) - before + after, Ordering::Relaxed);
+        let mut state = self.lock();
+        state.lent = state.lent - before + after;
+    }
+
     /// The number of pages that a shard has, for items and for its index.
     pub(crate) fn lent_to(&self, shard: usize) -> u32 {
         self.lent_to[shard].load(Ordering::Relaxed)
