@@ -2,13 +2,16 @@
 //!
 //! A miss alone says little, because maintenance frees expired and flushed items before clients ask for them. Each
 //! shard therefore keeps a small table of departures for the keys that `sizing/` samples by hash. The table is
-//! direct-mapped: a collision overwrites the older entry, whose key then counts as [`MissCause::NewKey`].
+//! direct-mapped: a collision overwrites the older entry, whose key then counts as [`MissCause::NewKey`]. A store with
+//! millions of items follows fewer of those keys, so that the table still outlasts a turnover of the cache.
 
 use larder_base::time::Now;
 
 use super::Store;
 use super::api::{HashedKey, KeyHash};
+use super::index::LOAD_MAX;
 use super::shard::{FoundItem, Items, Shard};
+use super::sizing::nested_lru::SampleHash;
 use super::slot::Exempt;
 use crate::miss_cause::MissCause;
 
@@ -18,6 +21,9 @@ const MISS_COUNT_MAX: usize = 2048;
 
 /// The share of a shard in either number is at least this large.
 const SHARD_COUNT_MIN: usize = 16;
+
+/// The tables have at least this many entries for each followed key in the store.
+const ENTRIES_PER_KEY: usize = 4;
 
 /// A key that still misses this long after its first miss is not being stored by anyone, whatever once removed it.
 const UNWRITTEN_AFTER_S: u32 = 30;
@@ -76,8 +82,9 @@ impl Shard {
     /// Records why a sampled key has left the store.
     #[cold]
     pub(super) fn record_departure(&mut self, hash: KeyHash, cause: MissCause) {
-        let entry = self.claim_departure(hash);
-        *entry = Departure::new(entry.tag, cause);
+        if let Some(entry) = self.claim_departure(hash) {
+            *entry = Departure::new(entry.tag, cause);
+        }
     }
 
     /// Records the departure of a sampled item that has expired or was flushed. Must precede freeing the item.
@@ -96,7 +103,9 @@ impl Shard {
     /// Records a miss of a sampled key. A key counts at most once a second, so that the result does not depend on
     /// whether a hot key happens to be in the sample.
     pub(super) fn record_miss(&mut self, key: &HashedKey<'_>, now: Now) {
-        let entry = self.claim_departure(key.hash);
+        let Some(entry) = self.claim_departure(key.hash) else {
+            return;
+        };
         if std::mem::replace(&mut entry.last_miss_s, now.uptime_s) == now.uptime_s {
             return;
         }
@@ -112,13 +121,18 @@ impl Shard {
         }
     }
 
-    /// Returns the entry of a key, and creates it if the table has none.
+    /// Returns the entry of a key, and creates it if the table has none. Returns `None` if the key is not followed.
     #[expect(
         clippy::cast_possible_truncation,
         reason = "parts of the hash are wanted"
     )]
-    fn claim_departure(&mut self, hash: KeyHash) -> &mut Departure {
+    fn claim_departure(&mut self, hash: KeyHash) -> Option<&mut Departure> {
         let count = self.items.departures_share(ENTRY_COUNT);
+        // The capacity of the index stands for the number of items, because it does not drop with a flush.
+        let capacity = self.items.index().buckets() as usize * LOAD_MAX;
+        if (capacity * ENTRIES_PER_KEY) >> SampleHash::new(hash.0).level() > count {
+            return None;
+        }
         let entries = &mut self.departures.entries;
         entries.resize(count, Departure::new(0, MissCause::NewKey));
         // The sampled keys of a shard have many hash bits in common, so the hash is mixed again.
@@ -128,7 +142,7 @@ impl Shard {
         if entry.tag != tag {
             *entry = Departure::new(tag, MissCause::NewKey);
         }
-        entry
+        Some(entry)
     }
 }
 
@@ -202,6 +216,35 @@ mod tests {
         expect_cause(&store, "other", after(200), MissCause::NewKey);
         expect_cause(&store, "other", after(229), MissCause::NewKey);
         expect_cause(&store, "other", after(230), MissCause::Unwritten);
+    }
+
+    #[test]
+    fn departures_outlast_a_turnover_of_a_billion_items() {
+        const SHARD_COUNT: usize = 1024;
+        const ITEMS_PER_SHARD: u32 = 1 << 20;
+        let config = crate::StoreConfig {
+            workers: 64,
+            ..testing::config(32 << 10)
+        };
+        let store = Store::new(&config).unwrap();
+        assert_eq!(store.shard_count(), SHARD_COUNT);
+        let mut shard = store.lock(0, testing::NOW);
+        assert!(shard.items.try_grow_empty_index(ITEMS_PER_SHARD / 9));
+        let keys = (0..ITEMS_PER_SHARD).map(u32::to_le_bytes);
+        let sampled: Vec<_> = keys
+            .filter(|key| shard.sampling.includes(store.hash(key)))
+            .collect();
+        for key in &sampled {
+            shard.record_departure(store.hash(key), MissCause::Evicted);
+        }
+        for key in &sampled {
+            shard.record_miss(&store.key(key), testing::NOW);
+        }
+        let misses = &shard.departures.misses;
+        let evicted = misses
+            .iter()
+            .filter(|miss| miss.cause == MissCause::Evicted);
+        assert!(2 * evicted.count() > misses.len(), "{misses:?}");
     }
 
     #[test]

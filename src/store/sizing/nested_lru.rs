@@ -27,7 +27,7 @@ pub(super) type BySize<T> = [T; SIZE_COUNT];
 /// Identifies a sampled key by 27 bits of its hash. Also holds the key's sampling level, which is derived from the
 /// hash. A key of level n is in the sample while the sampling rate is one in `2^n` or higher.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
-pub(super) struct SampleHash(u32);
+pub(crate) struct SampleHash(u32);
 
 impl SampleHash {
     /// Sampling levels up to `FIRST_LEVELS` come from the hash bits starting at `FIRST_BIT`, which select neither the
@@ -40,7 +40,7 @@ impl SampleHash {
         clippy::cast_possible_truncation,
         reason = "parts of the hash are wanted"
     )]
-    pub(super) const fn new(hash: u64) -> Self {
+    pub(crate) const fn new(hash: u64) -> Self {
         // Higher levels are derived from a remixed hash.
         let mixed = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let level = match (hash >> Self::FIRST_BIT) as u8 {
@@ -53,7 +53,7 @@ impl SampleHash {
     }
 
     /// The key's sampling level. The key is in the sample while the sampling rate is one in `2^level` or higher.
-    pub(super) const fn level(self) -> u32 {
+    pub(crate) const fn level(self) -> u32 {
         self.0 >> Self::LEVEL_SHIFT
     }
 
