@@ -28,6 +28,10 @@ const PAGE_WORK: usize = 2;
 /// Chunks that are prefetched at the start of a section. The CPU recognizes the stride of further ones.
 const PREFETCHED_CHUNKS: usize = 16;
 
+/// After flash pages were dropped, all shards together visit about this many items per second to find their stubs. A
+/// full flash tier drops pages all the time, so the scan of a large store would otherwise never rest.
+const LOST_STUB_VISITS_PER_S: u64 = 1 << 20;
+
 /// Progress of the expiry scan within one shard.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryScan {
@@ -41,6 +45,8 @@ pub(crate) struct ExpiryScan {
     /// the counts differ, some items have lost their values. This pass then visits every memory page to find them.
     flash_drops_at_start: u64,
     flash_drops: u64,
+    /// The earliest start of the next such pass.
+    seeks_lost_stubs_at: Uptime,
     /// A pass has begun and is not complete.
     is_in_pass: bool,
     /// Bitmask of the slab classes in which this pass must visit every item, as for `lru_crawler crawl`. In other
@@ -80,7 +86,16 @@ impl Shard {
             || scan.forced.is_some()
             || self.items.slabs().shard_expiry() <= now.uptime()
             || self.flushes.may_have_flushed_items()
-            || scan.flash_drops != self.items.flash_drops() && self.items.pool().is_nearly_full()
+            || self.must_seek_lost_stubs(now)
+    }
+
+    /// When a flash page is dropped, the stubs of its values still occupy memory. A search for them is only worthwhile
+    /// if memory is nearly full. Until then, each is freed when a client requests it, or evicted.
+    fn must_seek_lost_stubs(&self, now: Now) -> bool {
+        let scan = &self.expiry_scan;
+        scan.flash_drops != self.items.flash_drops()
+            && scan.seeks_lost_stubs_at <= now.uptime()
+            && self.items.pool().is_nearly_full()
     }
 
     /// When [`Self::needs_expiry_scan`] may become true although no request has changed the shard.
@@ -99,9 +114,12 @@ impl Shard {
             self.expiry_scan.is_in_pass = true;
             self.items.reset_shard_expiry();
             self.flushes.begin_pass(now);
-            // When a flash page is dropped, the items whose values it held still occupy memory. Search for these items
-            // only if memory is nearly full. Until then, each is freed when a client requests it.
-            if self.items.pool().is_nearly_full() {
+            if self.must_seek_lost_stubs(now) {
+                let shard_count = u64::from(self.items.common().shard_count);
+                let visits = self.items.index().len() as u64 * shard_count;
+                let period_s = u32::try_from(visits / LOST_STUB_VISITS_PER_S)
+                    .expect("a store has fewer than 2^52 items");
+                self.expiry_scan.seeks_lost_stubs_at = now.uptime().plus_s(period_s);
                 self.expiry_scan.flash_drops_at_start = self.items.flash_drops();
             }
         }

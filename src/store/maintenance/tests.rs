@@ -1,10 +1,13 @@
 //! Counts the maintenance calls and shard visits of a store with 1,024 shards, so that idle cost cannot grow unnoticed.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_base::time::{Expiry, Now};
 
 use super::crawler::ScanBacklog;
+use crate::flash::{FlashBucket, FlashPages};
+use crate::shard::LinkChange;
 use crate::testing::{self, NOW};
 use crate::tests::{later, set};
 use crate::{Put, ShardShare, Store, StoreConfig};
@@ -195,4 +198,30 @@ fn each_share_scans_its_own_shards_and_the_last_one_ends_a_crawl() {
         assert!(left.contains(&store.totals().curr_items));
     }
     assert!(!store.totals().crawler_running);
+}
+
+#[test]
+fn a_large_store_rests_between_its_searches_for_lost_stubs() {
+    let store = large_store();
+    let pages = Arc::new(FlashPages::new(vec![FlashBucket::Default], 64 << 20));
+    store.set_flash(Some(Arc::clone(&pages)));
+    // One shard stands for a store of ten million items.
+    let item_count = (10 << 20) / SHARD_COUNT;
+    let keys = (0_u32..).map(u32::to_le_bytes);
+    let own_keys = keys.filter(|key| store.shard_number(store.hash(key)) == 0);
+    for key in own_keys.take(item_count as usize) {
+        set(&store, &key, b"v", NOW);
+    }
+    assert!(store.set_memory_limit(store.malloced_bytes()));
+    for second in 1..=30 {
+        pages.open(0, second, FlashBucket::Default);
+        pages.count_value(&pages.reference(0, 0, 600), LinkChange::Linked);
+        pages.free(0);
+        let mut shard = store.lock(0, later(second));
+        while shard.needs_expiry_scan(later(second)) {
+            let _ = shard.scan_for_expired(later(second));
+        }
+    }
+    let visits = store.totals().counters.crawler_items_checked;
+    assert_eq!(visits, 3 * u64::from(item_count));
 }
