@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use larder::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
+use larder_base::util::host_memory::kib;
 use rustix::process::Signal;
 use socket2::{Domain, SockAddr, Socket, Type};
 
@@ -179,6 +180,24 @@ fn a_limited_address_space_has_room_for_the_heap_and_for_a_higher_limit() {
     let size = status.lines().find_map(|line| line.strip_prefix("VmSize:"));
     let used_kib: u64 = size.unwrap().trim_end_matches("kB").trim().parse().unwrap();
     assert!(used_kib < (1024 - 64) << 10, "no room for another heap");
+}
+
+/// Whether the last heap leaves enough depends on the remainder, so the sizes cover the 64 MiB of one heap.
+#[test]
+fn heaps_do_not_use_up_a_tight_address_space() {
+    let value = incompressible(250_000);
+    for space_mib in [400, 416, 432, 448] {
+        let script = format!("ulimit -v {}", space_mib << 10);
+        let server = Server::start_after(&script, &["-m", "32", "-t", "8"]);
+        let mut clients: Vec<_> = (0..32).map(|_| server.connect()).collect();
+        for number in 0..200 {
+            let set = format!("set key:{number} 0 0 {}\r\n{value}\r\n", value.len());
+            clients[number % 32].ask(set, "STORED\r\n");
+        }
+        let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+        let used_mib = kib(&status, "VmSize:") >> 10;
+        assert!(used_mib + 128 < space_mib, "{used_mib} of {space_mib} MiB");
+    }
 }
 
 #[test]
