@@ -90,6 +90,29 @@ fn without_a_container_it_refuses_to_start_but_passes_the_check() {
 }
 
 #[test]
+fn the_limit_of_a_hidden_parent_sizes_auto_but_lowers_no_explicit_limit() {
+    let Some(container) = Container::with_mib(UNLIMITED_MIB) else {
+        return;
+    };
+    let stat = "hierarchical_memory_limit 134217728\nhierarchical_memsw_limit 134217728\n";
+    fs::write(container.path("cgroup/memory/memory.stat"), stat).unwrap();
+    let groups = container.path("groups");
+    fs::write(&groups, "4:memory:/ecs/task/container\n").unwrap();
+    for (limit, expected_mib, warning) in [
+        ("auto", 85, "may be shared"),
+        ("128", 128, "this host or container has 128 MiB"),
+    ] {
+        let mut command = container.command();
+        let script = "mount --bind \"$0\" /proc/$$/cgroup && exec \"$@\"";
+        command.args(["sh", "-c", script, &groups]).arg(larderd());
+        let flags = ["-l", "127.0.0.1", "-p", "-1", "-m", limit];
+        let server = Server::start_through(command, &flags, &[]);
+        assert_eq!(limit_mib(&server), expected_mib);
+        assert!(wait_until(|| server.log().contains(warning)), "{limit}");
+    }
+}
+
+#[test]
 fn a_reload_follows_the_container_up_to_the_ceiling() {
     let Some(container) = Container::with_mib(128) else {
         return;
