@@ -113,6 +113,24 @@ fn the_limit_of_a_hidden_parent_sizes_auto_but_lowers_no_explicit_limit() {
 }
 
 #[test]
+fn a_limit_above_4_tib_is_refused_unless_the_container_lowers_it() {
+    let Some(container) = Container::with_mib(UNLIMITED_MIB) else {
+        return;
+    };
+    let start = ["-m", "4194305", "-p", "-1"];
+    let check = ["-m", "4194305", "-p", "-1", "--check-config"];
+    for (flags, code) in [(&start[..], 64), (&check, 1)] {
+        let output = run(&container, flags);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains("at most 4 TiB"), "{stderr}");
+    }
+    container.resize(128);
+    assert!(run(&container, &check).status.success());
+    assert!(limit_mib(&container.start(&["-m", "16t"])) < 128);
+}
+
+#[test]
 fn a_reload_follows_the_container_up_to_the_ceiling() {
     let Some(container) = Container::with_mib(128) else {
         return;

@@ -426,8 +426,8 @@ fn check_config_as_root_warns_of_a_missing_user() {
 
 #[test]
 fn a_memory_limit_above_the_memory_of_the_host_is_warned_of() {
-    let warning = "-m is 16777216 MiB, and this host or container has";
-    let checked = run(&["--check-config", "-m", "16t"], &[]);
+    let warning = "-m is 4194304 MiB, and this host or container has";
+    let checked = run(&["--check-config", "-m", "4t"], &[]);
     assert_eq!(checked.code, Some(0), "{}", checked.stderr);
     assert!(checked.stderr.contains(warning), "{}", checked.stderr);
     let checked = run(&["--check-config", "-u", "root", "-m", "8"], &[]);

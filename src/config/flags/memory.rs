@@ -16,7 +16,7 @@ pub(super) const MEMORY: &[Setting] = &[
     Setting {
         name: "memory-limit",
         short: Some('m'),
-        help: "Memory limit for items and index, in megabytes or with a unit (512m, 1.5g). Connection \
+        help: "Memory limit for items and index, in megabytes or with a unit (512m, 1.5g), up to 4t. Connection \
                buffers are not included. `auto` takes as much as the container or systemd unit can safely give, and \
                needs one with a memory limit. If a size does not fit into a container or unit that cannot swap, \
                larderd lowers it with a warning. A reload can change the limit. If an increase needs a restart, the \

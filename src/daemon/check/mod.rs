@@ -54,6 +54,7 @@ pub(super) fn run(
     if config.drop_privileges {
         report.require(seccomp::check().map_err(|error| format!("-o drop_privileges: {error}")));
     }
+    report.require(config.check_limit_max());
     check_limits(config, &mut report);
     paths::check_before_switch(config, &mut report);
     let user = switch_user(loaded, &mut report);
