@@ -32,8 +32,11 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time by which one message extends the start and stop timeouts.
 const EXTENSION: Duration = Duration::from_secs(60);
 
-/// Interval between the messages that extend a timeout during a wait for other nodes.
+/// Interval between the messages that extend a timeout during a long step.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// CPU time that counts as progress. A process that only waits uses far less within [`EXTENSION`].
+const PROGRESS_CPU_TIME: Duration = Duration::from_millis(50);
 
 /// Number of thread liveness checks per watchdog period. There are several, so that a single failed check does not
 /// trigger the watchdog.
@@ -67,6 +70,10 @@ fn variable<'a>(environment: &'a Environment, name: &str) -> Option<&'a str> {
 
 fn is_own_pid(text: &str) -> bool {
     text.parse() == Ok(std::process::id())
+}
+
+fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).expect("CPU time is not negative")
 }
 
 /// Connection to the service manager, if there is one.
@@ -145,6 +152,31 @@ impl SdNotify {
                 self.extend_timeout(&status());
             }
         }
+    }
+
+    /// Runs `work`, which cannot report its progress, and extends the timeout for as long as the process uses CPU time.
+    /// A process that hangs on a failed disk therefore still times out.
+    pub(super) fn extend_timeout_during<T>(&self, status: &str, work: impl FnOnce() -> T) -> T {
+        if !self.is_available() {
+            return work();
+        }
+        self.extend_timeout(status);
+        std::thread::scope(|scope| {
+            let (_working, done) = crossbeam_channel::bounded::<()>(0);
+            let extend = move || {
+                let mut reported = cpu_time();
+                while done.recv_timeout(EXTENSION_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                    if cpu_time() >= reported + PROGRESS_CPU_TIME {
+                        reported = cpu_time();
+                        // Omit the status, because `work` may have set its own.
+                        self.send(&format!("EXTEND_TIMEOUT_USEC={}\n", EXTENSION.as_micros()));
+                    }
+                }
+            };
+            // If the thread cannot be spawned, the unit's own timeout applies.
+            drop(std::thread::Builder::new().spawn_scoped(scope, extend));
+            work()
+        })
     }
 
     pub(super) fn stopping(&self) {
@@ -386,6 +418,25 @@ mod tests {
         let count = receiver.recv(&mut buffer).unwrap();
         let text = String::from_utf8_lossy(&buffer[..count]);
         assert!(text.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{text}");
+    }
+
+    #[test]
+    fn long_work_extends_the_timeout_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let receiver = UnixDatagram::bind(&path).unwrap();
+        receiver.set_nonblocking(true).unwrap();
+        let sd_notify = SdNotify::new(&environment(&[("NOTIFY_SOCKET", path.to_str().unwrap())]));
+        let began = Instant::now();
+        sd_notify.extend_timeout_during("Busy", || {
+            for _ in 0..2 {
+                let mut buffer = [0; 200];
+                while receiver.recv(&mut buffer).is_err() {
+                    assert!(began.elapsed() < EXTENSION);
+                }
+                assert!(buffer.starts_with(b"EXTEND_TIMEOUT_USEC=60000000\n"));
+            }
+        });
     }
 
     #[test]

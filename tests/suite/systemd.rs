@@ -90,6 +90,22 @@ fn start_reload_and_stop_are_notified() {
 }
 
 #[test]
+fn a_memory_file_extends_the_timeouts_of_start_and_stop() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let named = format!("--memory-file={}/memory", directory.path().display());
+    let extension = |status| format!("EXTEND_TIMEOUT_USEC=60000000\nSTATUS={status}\n");
+    for flag in [&named, "--keep-memory"] {
+        let manager = Manager::new();
+        let server = Server::start_with(&[flag], &[("NOTIFY_SOCKET", &manager.address())]);
+        assert_eq!(manager.notification(), extension("Restoring the items"));
+        while !manager.notification().starts_with("READY=1") {}
+        server.signal(Signal::TERM);
+        assert!(manager.notification().starts_with("STOPPING=1"));
+        assert_eq!(manager.notification(), extension("Saving the items"));
+    }
+}
+
+#[test]
 fn a_failed_start_is_never_reported_as_ready() {
     let manager = Manager::new();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
