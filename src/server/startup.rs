@@ -28,7 +28,7 @@ use super::worker::mailbox::Inbox;
 use super::worker::thread_context::ThreadContext;
 use super::worker::udp::UdpServer;
 use super::{ACCEPTOR, Server, certificate_renewal};
-use crate::cluster::replication::PairRole;
+use crate::cluster::replication::{FileKind, PairRole};
 use crate::start_error::StartError;
 
 /// A server that has allocated its memory but does not serve clients yet. Dropping it aborts startup.
@@ -64,6 +64,11 @@ impl StartingServer {
             .storage
             .load(&server.shared, &may_continue)
             .is_continue()
+    }
+
+    /// Where the items came from. `None` if the store is empty after [`Self::load`].
+    pub(crate) fn loaded_file_kind(&self) -> Option<FileKind> {
+        self.server.storage.loaded_file().map(|file| file.kind)
     }
 
     /// Waits for the node list if it is not known yet and comes from etcd, or for at most 30 seconds from DNS with

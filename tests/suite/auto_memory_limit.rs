@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use crate::support::process::wait_until;
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::tier::skip;
+use crate::support::values::incompressible;
 use crate::support::{Container, Server};
 
 const NO_CONTAINER: &str = "-m auto needs a container or systemd unit with a memory limit";
@@ -51,10 +52,18 @@ fn the_limit_is_the_highest_that_causes_no_warning_if_that_leaves_more() {
     let Some(container) = Container::with_mib(2048) else {
         return;
     };
-    let server = container.start(&["-m", "auto"]);
+    let server = container.start(&["-m", "auto", "-I", "4m"]);
     let limit = limit_mib(&server);
     for (mib, warns) in [(limit, false), (limit + 1, true)] {
-        let flags = ["-m", &mib.to_string(), "-t", "64", "--print-config"];
+        let flags = [
+            "-m",
+            &mib.to_string(),
+            "-t",
+            "64",
+            "-I",
+            "4m",
+            "--print-config",
+        ];
         let text = String::from_utf8(run(&container, &flags).stdout).expect("text");
         assert_eq!(text.contains("# warning: -m is"), warns, "{text}");
     }
@@ -148,8 +157,8 @@ fn a_reload_follows_the_container_up_to_the_ceiling() {
     assert_eq!(after_reload(128, "-m auto\n-t 1\n"), 85);
     assert_eq!(after_reload(128, "-m auto\n-c 20000\n"), 71);
     let host = rustix::system::sysinfo();
-    if host.totalram * u64::from(host.mem_unit) > 4200 << 20 {
-        assert_eq!(after_reload(4200, "-m auto\n"), 4095);
+    if host.totalram * u64::from(host.mem_unit) > 4400 << 20 {
+        assert_eq!(after_reload(4400, "-m auto\n"), 4095);
         assert!(server.log().contains("only with a restart"));
     }
     assert_eq!(after_reload(128, "-m 32\n"), 32);
@@ -196,5 +205,76 @@ fn a_memory_file_opens_after_a_restart_also_if_a_reload_has_changed_the_limit() 
         assert!(server.await_exit().success(), "{}", server.log());
         server = container.start_with_file(&settings);
         server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
+    }
+}
+
+/// Stores values until the cache evicts or refuses them.
+fn fill(server: &Server) {
+    let value = incompressible(500_000);
+    let mut client = server.connect();
+    for number in 0..limit_mib(server) * 22 / 10 {
+        client.send(format!("set key:{number} 0 0 500000\r\n{value}\r\n"));
+        client.line();
+    }
+}
+
+fn stop(mut server: Server) {
+    server.signal(Signal::TERM);
+    assert!(server.await_exit().success(), "{}", server.log());
+}
+
+/// The two limits differ only in a container above 1 GiB, so the cases run one after another.
+#[test]
+fn a_full_cache_keeps_the_limit_at_which_it_was_saved() {
+    larder_test_support::long_running!();
+    let usual_mib = 1225;
+    let tight_mib = 1233;
+    for (option, eviction) in [("-e", "-M"), ("--snapshot", ""), ("--snapshot", "-M")] {
+        let Some(container) = Container::with_mib(1280) else {
+            return;
+        };
+        let file = container.path("items");
+        let common = format!("-t 4\ncompress no\n{option} {file}\n{eviction}\n");
+        let auto = format!("-m auto\n{common}");
+        let mut server = container.start_with_file(&auto);
+        assert_eq!(limit_mib(&server), usual_mib, "{common}");
+        if option == "-e" {
+            fill(&server);
+            stop(server);
+            server = container.start_with_file(&auto);
+            assert_eq!(limit_mib(&server), usual_mib, "{common}");
+        }
+
+        // This is the limit that release 0.12.0 chose.
+        container.reload(&server, &format!("-m {tight_mib}\n{common}"));
+        fill(&server);
+        // A snapshot is packed anew, which can take a few more pages.
+        for number in 2000..2004 {
+            server.connect().command(&format!("delete key:{number}"));
+        }
+        let items = server.connect().stat("curr_items");
+        for _ in 0..2 {
+            stop(server);
+            server = container.start_with_file(&auto);
+            container.reload(&server, &auto);
+            assert_eq!(limit_mib(&server), tight_mib, "{common}");
+            assert_eq!(server.connect().stat("curr_items"), items, "{common}");
+        }
+    }
+}
+
+#[test]
+fn restored_items_that_fit_take_no_spare_memory() {
+    let Some(container) = Container::with_mib(1280) else {
+        return;
+    };
+    let settings = format!("-m auto\n-t 4\n-e {}\n", container.path("memory"));
+    for reply in ["STORED\r\n", "NOT_STORED\r\n"] {
+        let server = container.start_with_file(&settings);
+        server.connect().ask("add k 0 0 1\r\nv\r\n", reply);
+        assert_eq!(limit_mib(&server), 1225);
+        container.reload(&server, &settings);
+        assert_eq!(limit_mib(&server), 1225);
+        stop(server);
     }
 }
