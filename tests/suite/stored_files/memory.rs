@@ -4,8 +4,11 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
+use memmap2::MmapOptions;
+
 use super::{CHANGED, expect_items, stop, store_items, unpacked};
 use crate::support::third_party::needs;
+use crate::support::tier::skip;
 use crate::support::{Server, Supervisor, path_text};
 
 const MEMORY: [&str; 4] = ["-m", "4", "-t", "1"];
@@ -22,7 +25,7 @@ fn start(folder: &Path) -> Server {
 fn memory_files_of_all_versions_open_whole_and_stay_whole() {
     larder_test_support::long_running!();
     for version in [
-        "0.1.0", "0.2.0", "002", "003", "004", "005", "0.9.0", "0.10.0", "0.11.0",
+        "0.1.0", "0.2.0", "002", "003", "004", "005", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
     ] {
         let folder = unpacked(&format!("memory-{version}.tar.gz"));
         // The second start opens what this version has saved.
@@ -31,6 +34,29 @@ fn memory_files_of_all_versions_open_whole_and_stay_whole() {
             expect_items(&server, true);
             stop(server);
         }
+    }
+}
+
+/// With `-m 64g`, 0.12.0 used a single arena with a grain of 64 bytes and pages of 1 MiB.
+#[test]
+fn a_memory_file_with_a_coarse_layout_opens_whole_and_stays_whole() {
+    larder_test_support::long_running!();
+    // The arena reserves four times the limit.
+    let mapping = MmapOptions::new()
+        .len(256 << 30)
+        .no_reserve_swap()
+        .map_anon();
+    if let Err(error) = mapping {
+        return skip(&format!("cannot reserve 256 GiB of address space: {error}"));
+    }
+    drop(mapping);
+    let directory = unpacked("memory-64g-0.12.0.tar.gz");
+    let file = directory.path().join("fx-m");
+    // The second start opens what this version has saved.
+    for _ in 0..2 {
+        let server = Server::start(&["-v", "-m", "64g", "-t", "1", "-e", path_text(&file)]);
+        expect_items(&server, true);
+        stop(server);
     }
 }
 
@@ -49,7 +75,7 @@ fn memory_of_all_versions_in_the_fd_store_opens_whole() {
     larder_test_support::long_running!();
     needs!("python3");
     for version in [
-        "0.1.0", "0.2.0", "002", "0.4.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0",
+        "0.1.0", "0.2.0", "002", "0.4.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
     ] {
         let folder = unpacked(&format!("kept-memory-{version}.tar.gz"));
         let mut file = File::options();
@@ -99,7 +125,7 @@ fn the_beginning_of_a_memory_file_changes_only_with_its_number() {
     let server = start(folder.path());
     store_items(&mut server.connect());
     stop(server);
-    let stored = unpacked("memory-0.11.0.tar.gz");
+    let stored = unpacked("memory-0.12.0.tar.gz");
     assert_eq!(
         beginning(folder.path()),
         beginning(stored.path()),
