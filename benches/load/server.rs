@@ -13,6 +13,7 @@ use larder::client::{Address, ClientConnection, ConnectOptions};
 use larder::process_facts::CpuTime;
 use larder::protocol::client::ClientDialect;
 use larder::report::figures::Report;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::cores;
 
@@ -21,6 +22,9 @@ pub(crate) const CONNECTION_COUNT: usize = 50;
 
 /// The values of the load generator repeat one letter. Compressed, they would take no memory.
 pub(crate) const UNCOMPRESSED: (&str, &str) = ("LARDER_COMPRESS", "no");
+
+/// Generous, because a server may load a snapshot of many gigabytes.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A running server, killed on drop.
 #[derive(Debug)]
@@ -87,7 +91,7 @@ impl Server {
         let child = command.stdin(Stdio::null()).spawn().map_err(|error| {
             io::Error::other(format!("{}: {error}", command.get_program().display()))
         })?;
-        let server = Self {
+        let mut server = Self {
             child,
             address: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
         };
@@ -117,9 +121,12 @@ impl Server {
         })
     }
 
-    fn await_connection(&self) -> io::Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(30);
+    fn await_connection(&mut self) -> io::Result<()> {
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
+            if let Some(status) = self.child.try_wait()? {
+                return Err(io::Error::other(format!("startup failed with {status}")));
+            }
             match TcpStream::connect(self.address) {
                 // Before the server listens, the kernel may pick its port as the source, and connect the socket to
                 // itself.
@@ -129,6 +136,20 @@ impl Server {
                 Err(_) => std::thread::sleep(Duration::from_millis(10)),
             }
         }
+    }
+
+    /// Waits until the server replies. It may accept connections while it is still restoring its items.
+    pub(crate) fn await_reply(&self) -> io::Result<()> {
+        let options = ConnectOptions::plain(STARTUP_TIMEOUT);
+        let connection = ClientConnection::open(&self.target(), &options);
+        let reply = connection.and_then(|mut connection| connection.stats(&[]));
+        reply.map(drop).map_err(io::Error::other)
+    }
+
+    /// Sends a signal, and waits until the server has exited.
+    pub(crate) fn stop(&mut self, signal: Signal) -> io::Result<()> {
+        kill_process(Pid::from_child(&self.child), signal)?;
+        self.child.wait().map(drop)
     }
 
     pub(crate) fn pid(&self) -> u32 {
