@@ -26,12 +26,25 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn connect(server: &Server) -> io::Result<Self> {
-        Ok(Self {
-            connection: Connection::open(server)?,
+        let connection = Connection::open(server)?;
+        Ok(Self::new(connection, server))
+    }
+
+    /// Opens `count` connections with no other in between, so that round robin gives each to another worker.
+    pub(crate) fn connect_many(server: &Server, count: usize) -> io::Result<Vec<Self>> {
+        let connections = (0..count).map(|_| Connection::open(server));
+        let connections = connections.collect::<io::Result<Vec<_>>>()?;
+        let clients = connections.into_iter().map(|it| Self::new(it, server));
+        Ok(clients.collect())
+    }
+
+    fn new(connection: Connection, server: &Server) -> Self {
+        Self {
+            connection,
             may_refuse: server.compressed_items().is_err(),
             queued: 0,
             key: Vec::new(),
-        })
+        }
     }
 
     /// Sends a command whose reply must be `OK` or `DELETED`.

@@ -69,6 +69,7 @@ fn compare(arguments: &[String]) -> io::Result<()> {
         values::compare(&options, path, &cores)?;
     }
     if options.scale {
+        scale::large_fill::compare(&options)?;
         scale::compare(&options, &cores)?;
     }
     Ok(())

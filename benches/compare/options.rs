@@ -1,5 +1,6 @@
 //! Command line of `make compare`.
 
+use std::env;
 use std::io;
 use std::path::PathBuf;
 
@@ -16,12 +17,14 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --memory N      -m of the full servers, in MiB (default 256)
   --large-memory N
                   -m of the two servers in `scale large cache`, in MiB (default 8192)
+  --fill-memory N -m of each server in `large fill`, in MiB (default 12288)
   --values-memory N
                   -m of the servers with real values, in MiB (default 64)
   --only WORDS    only rows whose name contains WORDS. The goals at production size are named
                   `scale` followed by: idle CPU, new keys, expiry, atomics, popular, appends,
                   reconnect, large cache, incompressible, UDP, prefixes, compression mix,
-                  compression large
+                  compression large. The rows of the cache that is filled and restarted are
+                  named `large fill:` followed by: memcached, larderd, baseline
   --manual        only the rows of docs/performance.md
   --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
                   of such files (default: those that benches/compare/values.py makes).
@@ -34,13 +37,17 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --no-tails      leave out latency at a fixed rate
   --no-density    leave out items per memory, and idle connections
   --no-values     leave out real values in a full cache
-  --no-scale      leave out the goals at production size. Otherwise, a missed goal exits with 1
+  --no-snapshot   leave out the snapshot of `large fill`, which takes most of its time. larderd
+                  is then filled in a memory file
+  --no-scale      leave out `large fill` and the goals at production size. Otherwise, a missed
+                  goal exits with 1
 environment:
   PEER            the memcached to compare with (default memcached, from PATH)
   VALKEY          the Valkey for memory per item (default valkey-server, from PATH). conda-forge
                   has it in the package valkey-server
   HAPROXY         the HAProxy in front of a pair (default haproxy, from PATH or /usr/sbin)
-  LARDERD         the larderd to compare (default: this build)";
+  LARDERD         the larderd to compare (default: this build)
+  BASELINE        another larderd for `large fill`, such as the last release (default: none)";
 
 /// `make compare` writes this folder.
 pub(crate) const VALUES: &str = "target/values";
@@ -66,6 +73,7 @@ pub(crate) struct Options {
     pub(crate) keys: u64,
     pub(crate) memory_mib: u32,
     pub(crate) large_memory_mib: u64,
+    pub(crate) fill_memory_mib: u64,
     pub(crate) values_memory_mib: u64,
     only: String,
     manual: bool,
@@ -76,11 +84,13 @@ pub(crate) struct Options {
     pub(crate) tails: bool,
     pub(crate) density: bool,
     pub(crate) scale: bool,
+    pub(crate) snapshot: bool,
     pub(crate) values: Option<PathBuf>,
     pub(crate) peer: PathBuf,
     pub(crate) valkey: PathBuf,
     pub(crate) haproxy: PathBuf,
     pub(crate) larderd: PathBuf,
+    pub(crate) baseline: Option<PathBuf>,
 }
 
 impl Options {
@@ -94,6 +104,7 @@ impl Options {
             keys: if quick { 50_000 } else { 1_000_000 },
             memory_mib: if quick { 64 } else { 256 },
             large_memory_mib: 8192,
+            fill_memory_mib: 12_288,
             values_memory_mib: 64,
             only: String::new(),
             manual: false,
@@ -104,11 +115,15 @@ impl Options {
             tails: true,
             density: true,
             scale: !quick,
+            snapshot: true,
             values: Some(PathBuf::from(VALUES)).filter(|folder| folder.exists()),
             peer: program("PEER", "memcached"),
             valkey: program("VALKEY", "valkey-server"),
             haproxy: program("HAPROXY", "haproxy"),
             larderd: program("LARDERD", env!("CARGO_BIN_EXE_larderd")),
+            baseline: env::var_os("BASELINE")
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from),
         };
         let mut words = arguments.iter();
         while let Some(word) = words.next() {
@@ -119,6 +134,7 @@ impl Options {
                 "--keys" => options.keys = value(&mut words)?,
                 "--memory" => options.memory_mib = value(&mut words)?,
                 "--large-memory" => options.large_memory_mib = value(&mut words)?,
+                "--fill-memory" => options.fill_memory_mib = value(&mut words)?,
                 "--values-memory" => options.values_memory_mib = value(&mut words)?,
                 "--only" => options.only = value(&mut words)?,
                 "--manual" => options.manual = true,
@@ -128,6 +144,7 @@ impl Options {
                 "--no-flash" => options.flash = false,
                 "--no-tails" => options.tails = false,
                 "--no-density" => options.density = false,
+                "--no-snapshot" => options.snapshot = false,
                 "--no-scale" => options.scale = false,
                 "--values" => options.values = Some(value(&mut words)?),
                 "--no-values" => options.values = None,
@@ -141,6 +158,7 @@ impl Options {
     pub(crate) fn selects(&self, name: &str) -> bool {
         let is_in_manual = MANUAL_ROWS.contains(&name)
             || name.starts_with("full cache")
+            || name.starts_with("large fill")
             || name.starts_with("replicated")
             || name.ends_with("item counts");
         name.contains(&self.only) && (is_in_manual || !self.manual)

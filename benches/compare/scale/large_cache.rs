@@ -1,7 +1,6 @@
 //! Whether larderd keeps its lead over memcached in a full cache of many gigabytes, where nearly every lookup misses
 //! the processor's caches. The values are random bytes.
 
-use std::fs;
 use std::io;
 use std::path::Path;
 use std::thread;
@@ -10,7 +9,7 @@ use larder::client::loadgen::keys::KeySizes;
 use larder::client::loadgen::{self, Limit, LoadSpec};
 
 use super::table::{Goal, Row, ratios};
-use super::{Cache, Setup, interleave};
+use super::{Cache, Setup, available_mib, interleave};
 use crate::dataset::{Values, random_values};
 use crate::statistics::median;
 
@@ -115,12 +114,4 @@ fn start_full_pair(setup: &Setup<'_>, size_mib: u64, values: Values) -> io::Resu
         let peer = peer.join().expect("filling a cache does not panic");
         Ok([peer?, larderd?])
     })
-}
-
-fn available_mib() -> io::Result<u64> {
-    let info = fs::read_to_string("/proc/meminfo")?;
-    let mut lines = info.lines();
-    let field = lines.find_map(|line| line.strip_prefix("MemAvailable:"));
-    let kib = field.and_then(|field| field.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    Ok(kib.ok_or_else(|| io::Error::other("no MemAvailable in /proc/meminfo"))? >> 10)
 }

@@ -1,5 +1,6 @@
 //! Behaviour at production size: many shards, gigabytes of memory, background work that falls behind, and traffic
-//! other than plain gets and sets. All results go into one table, and the benchmark fails if one misses its goal.
+//! other than plain gets and sets. The results go into one table, and the benchmark fails if one misses its goal.
+//! Only `large_fill.rs` has its own table, without goals.
 //!
 //! The number of shards follows `-t` and `-m`, so a small machine can reproduce the shards of a large one: the server
 //! starts with the large `-m`, and `cache_memlimit` then lowers the limit.
@@ -7,6 +8,7 @@
 //! Each measurement has its own fixed duration, which `--pairs` and `--seconds` do not change. CPU time comes from the
 //! scheduler's statistics and includes background threads.
 
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::thread;
@@ -23,6 +25,7 @@ mod atomics;
 mod backlog;
 mod idle_cpu;
 mod large_cache;
+pub(crate) mod large_fill;
 mod large_values;
 mod mixed_values;
 mod network;
@@ -149,6 +152,14 @@ impl Cache {
 /// Reads one of the archives that `values.py` writes.
 fn real_values(kind: &str) -> io::Result<Values> {
     read_values(&Path::new(VALUES).join(format!("{kind}.dump")))
+}
+
+fn available_mib() -> io::Result<u64> {
+    let info = fs::read_to_string("/proc/meminfo")?;
+    let mut lines = info.lines();
+    let field = lines.find_map(|line| line.strip_prefix("MemAvailable:"));
+    let kib = field.and_then(|field| field.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    Ok(kib.ok_or_else(|| io::Error::other("no MemAvailable in /proc/meminfo"))? >> 10)
 }
 
 fn wait_until(
