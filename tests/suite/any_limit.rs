@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use larder_base::util::host_memory::{kib, limit_without_swap};
 use larder_test_support::tier;
 use memmap2::MmapOptions;
-use rustix::process::Signal;
 
+use crate::stored_files::stop;
 use crate::support::process::wait_until;
 use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text};
@@ -69,11 +69,6 @@ fn expect(client: &mut Client, items: impl Iterator<Item = (usize, String)>) {
             format!("VA {}\r\n{value}\r\n", value.len()),
         )
     }));
-}
-
-fn stop(mut server: Server) {
-    server.signal(Signal::TERM);
-    assert!(server.await_exit().success(), "{}", server.log());
 }
 
 /// Checks each power of two in the range, and one MiB less, with one daemon at a time.

@@ -5,6 +5,7 @@ use std::process::Output;
 
 use rustix::process::Signal;
 
+use crate::stored_files::stop;
 use crate::support::process::wait_until;
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::tier::skip;
@@ -216,11 +217,6 @@ fn fill(server: &Server) {
         client.send(format!("set key:{number} 0 0 500000\r\n{value}\r\n"));
         client.line();
     }
-}
-
-fn stop(mut server: Server) {
-    server.signal(Signal::TERM);
-    assert!(server.await_exit().success(), "{}", server.log());
 }
 
 /// The two limits differ only in a container above 1 GiB, so the cases run one after another.

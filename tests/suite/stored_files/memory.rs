@@ -4,11 +4,9 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
-use memmap2::MmapOptions;
-
 use super::{CHANGED, expect_items, stop, store_items, unpacked};
+use crate::any_limit::{GIB, host_allows};
 use crate::support::third_party::needs;
-use crate::support::tier::skip;
 use crate::support::{Server, Supervisor, path_text};
 
 const MEMORY: [&str; 4] = ["-m", "4", "-t", "1"];
@@ -37,26 +35,24 @@ fn memory_files_of_all_versions_open_whole_and_stay_whole() {
     }
 }
 
-/// With `-m 64g`, 0.12.0 used a single arena with a grain of 64 bytes and pages of 1 MiB.
+/// With `-m 64g`, 0.12.0 used a single arena with a grain of 64 bytes and pages of 1 MiB. The file of format 006 has
+/// four arenas.
 #[test]
-fn a_memory_file_with_a_coarse_layout_opens_whole_and_stays_whole() {
+fn memory_files_of_large_limits_open_whole_and_stay_whole() {
     larder_test_support::long_running!();
-    // The arena reserves four times the limit.
-    let mapping = MmapOptions::new()
-        .len(256 << 30)
-        .no_reserve_swap()
-        .map_anon();
-    if let Err(error) = mapping {
-        return skip(&format!("cannot reserve 256 GiB of address space: {error}"));
+    if !host_allows(64 * GIB) {
+        return;
     }
-    drop(mapping);
-    let directory = unpacked("memory-64g-0.12.0.tar.gz");
-    let file = directory.path().join("fx-m");
-    // The second start opens what this version has saved.
-    for _ in 0..2 {
-        let server = Server::start(&["-v", "-m", "64g", "-t", "1", "-e", path_text(&file)]);
-        expect_items(&server, true);
-        stop(server);
+    for (name, limit, is_coarse) in [("64g-0.12.0", "64g", true), ("006", "16g", false)] {
+        let directory = unpacked(&format!("memory-{name}.tar.gz"));
+        let file = directory.path().join("fx-m");
+        // The second start opens what this version has saved.
+        for _ in 0..2 {
+            let server = Server::start(&["-m", limit, "-t", "1", "-e", path_text(&file)]);
+            expect_items(&server, true);
+            assert_eq!(server.log().contains("coarse layout"), is_coarse);
+            stop(server);
+        }
     }
 }
 
