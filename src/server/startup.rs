@@ -66,9 +66,10 @@ impl StartingServer {
             .is_continue()
     }
 
-    /// Where the items came from. `None` if the store is empty after [`Self::load`].
-    pub(crate) fn loaded_file_kind(&self) -> Option<FileKind> {
-        self.server.storage.loaded_file().map(|file| file.kind)
+    /// Whether [`Self::load`] has taken the items from a snapshot.
+    pub(crate) fn has_loaded_snapshot(&self) -> bool {
+        let file = self.server.storage.loaded_file();
+        file.is_some_and(|file| file.kind == FileKind::Snapshot)
     }
 
     /// Waits for the node list if it is not known yet and comes from etcd, or for at most 30 seconds from DNS with

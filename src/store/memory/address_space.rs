@@ -4,7 +4,6 @@ use larder_base::util::host_cores::online_cores;
 use rustix::process::{Resource, getrlimit};
 
 use super::arena::set_heap_count_max;
-use crate::StoreConfig;
 
 /// glibc's malloc reserves a heap of this many bytes for each thread, up to [`HEAPS_PER_CORE`].
 const HEAP_SIZE: u64 = 64 << 20;
@@ -36,17 +35,13 @@ fn heaps_size(workers: usize) -> u64 {
     online_cores().map_or(threads, |cores| threads.min(cores * HEAPS_PER_CORE)) * HEAP_SIZE
 }
 
-impl StoreConfig {
-    /// Makes threads share their heaps if `ulimit -v` has no room for all of them beside the cache. They would
-    /// otherwise use up the address space, and the next allocation would abort the process. Must be called before the
-    /// process starts a thread.
-    #[doc(hidden)]
-    pub fn fit_heaps_to_address_space(&self) {
-        let room = space_beside_stacks(self.workers).saturating_sub(self.memory_limit);
-        if room < heaps_size(self.workers) {
-            // The other half is for large allocations, which malloc maps outside of its heaps.
-            let count = (room / 2 / HEAP_SIZE).max(1);
-            set_heap_count_max(i32::try_from(count).expect("fewer than the threads"));
-        }
+/// Makes threads share their heaps if there is no room for all of them beside the cache. They would otherwise use up
+/// the address space, and the next allocation would abort the process.
+pub(crate) fn fit_heaps(memory_limit: u64, workers: usize) {
+    let room = space_beside_stacks(workers).saturating_sub(memory_limit);
+    if room < heaps_size(workers) {
+        // The other half is for large allocations, which malloc maps outside of its heaps.
+        let count = (room / 2 / HEAP_SIZE).max(1);
+        set_heap_count_max(i32::try_from(count).expect("fewer than the threads"));
     }
 }
