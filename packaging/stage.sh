@@ -42,7 +42,7 @@ for section in 1 5 8; do
     put "manual/share/man/man$section" "$generated"/*."$section"
 done
 doc=manual/share/doc/larder
-put $doc README.md CHANGELOG.md
+put $doc README.md CHANGELOG.md UPGRADE-NOTES.md
 put $doc/grafana packaging/grafana/larder.json
 put $doc/prometheus packaging/prometheus/larder.rules.yml
 # Running an example leaves files beside it, so these patterns name what belongs to it.

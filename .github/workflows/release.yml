@@ -87,7 +87,7 @@ jobs:
           name="larder-$RELEASE-$ARCHITECTURE"
           mkdir -p "release/$name"
           cp -r target/package/stage/programs/bin/* target/package/share target/package/stage/manual/share/doc/larder/THIRD-PARTY-NOTICES \
-            README.md CHANGELOG.md LICENSE-* packaging/larderd.conf.example "release/$name"
+            README.md CHANGELOG.md UPGRADE-NOTES.md LICENSE-* packaging/larderd.conf.example "release/$name"
           tar -C release -czf "release/$name.tar.gz" "$name"
           rm -r "release/$name"
           cp target/package/larder_*.deb target/package/larder-*.rpm release
