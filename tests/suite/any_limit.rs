@@ -8,7 +8,7 @@ use larder_test_support::tier;
 use memmap2::MmapOptions;
 
 use crate::stored_files::stop;
-use crate::support::process::wait_until;
+use crate::support::process::{anonymous_size, huge_page_allowance, wait_until};
 use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text};
 
@@ -159,4 +159,30 @@ fn a_limit_that_is_lowered_far_is_accepted_with_a_warning() {
         store(&mut client, [(key, value.clone())].into_iter());
         expect(&mut client, [(key, value.clone())].into_iter());
     }
+}
+
+#[test]
+fn locked_memory_migrates_between_arenas_within_the_limit_and_stays_locked() {
+    larder_test_support::long_running!();
+    if !host_allows(64 * GIB) {
+        return;
+    }
+    let server = Server::start(&["-m64g", "-t1", "-k", "-I8m", "-ono_compress"]);
+    let mut client = server.connect();
+    assert_eq!(client.command("cache_memlimit 64"), "OK");
+    if server.log().contains("cannot lock memory") {
+        return tier::skip("this user may not lock memory");
+    }
+    let before = anonymous_size(server.pid());
+    let value = incompressible(7_000_000);
+    for key in 0..60 {
+        store(&mut client, [(key, value.clone())].into_iter());
+    }
+    let growth = anonymous_size(server.pid()).saturating_sub(before);
+    assert!(growth < (80 << 20) + huge_page_allowance(), "{growth}");
+    let is_locked = || {
+        let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+        kib(&status, "VmSize:") < kib(&status, "VmLck:") + 1024
+    };
+    assert!(wait_until(is_locked));
 }
