@@ -8,14 +8,15 @@
 //!
 //! A shard can use only the pages of its own arena, but the limit is that of all arenas together. Otherwise a few huge
 //! values would fill one arena while others have room. Memory *migrates* between arenas: one takes a page that is not
-//! resident, and another returns the memory of a free page to the system. That costs system calls and page faults, so
-//! a full store leaves a little free memory where it is, and evicts old items instead. See [`Pool::take_stranded`].
+//! resident, and another returns the memory of a free page to the system. That costs system calls, page faults and huge
+//! pages, so a full store leaves a little free memory where it is, and evicts old items instead. See
+//! [`Pool::take_stranded`].
 
 mod lists;
 #[cfg(test)]
 mod tests;
 
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -147,8 +148,15 @@ impl Pool {
     }
 
     /// The number of the arena that has the pages of a shard.
-    pub(crate) fn arena_of(&self, shard: usize) -> usize {
+    fn arena_of(&self, shard: usize) -> usize {
         shard * self.arenas.len() / self.lent_to.len()
+    }
+
+    /// The shards of this one's arena, including itself.
+    pub(crate) fn shards_beside(&self, shard: usize) -> Range<usize> {
+        let count = self.lent_to.len() / self.arenas.len();
+        let first = self.arena_of(shard) * count;
+        first..first + count
     }
 
     /// See [`PageLists::scatter`].
