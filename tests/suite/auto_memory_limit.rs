@@ -256,6 +256,9 @@ fn a_full_cache_keeps_the_limit_at_which_it_was_saved() {
             assert_eq!(limit_mib(&server), tight_mib, "{common}");
             assert_eq!(server.connect().stat("curr_items"), items, "{common}");
         }
+        container.resize(4096);
+        container.reload(&server, &auto);
+        assert!((3900..4096 - 128).contains(&limit_mib(&server)), "{common}");
     }
 }
 
