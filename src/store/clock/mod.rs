@@ -8,6 +8,8 @@
 //! |---|---|
 //! | The horizon, the queues and replication's read reports | ticks, which order all uses |
 //! | Page balancing | the pressure on the memory since a tick (`evict/pressure.rs`) |
+//! | The backoff of a search for a donor (`evict/plan/ranking.rs`) | the writes to the shard |
+//! | The cooldown of a donor (`evict/plan/cooldown.rs`) | the measurements of the horizon, which evictions cause |
 //! | Clients, peers, files, the flash tier and grace periods | the seconds since a tick, which are the idle time |
 //!
 //! Expiry and flushes never use this clock.

@@ -4,7 +4,7 @@
 //! times as long. When new values stop shrinking, however, the old compressed items would keep that advantage although
 //! clients have moved on, and new items would be evicted sooner than without compression. So while the savings of
 //! compression are falling, items are weighed by their uncompressed size, and leave in the same order as if compression
-//! were off. That is worth a point of hit ratio in the size mix `deployment`.
+//! were off. The table in `mod.rs` says what that is worth.
 
 /// The savings count as falling while they are below this fraction of their recent peak.
 const FALLING_RATIO: f64 = 0.95;

@@ -278,13 +278,14 @@ impl Views<'_> {
         if has_surplus {
             return Some(f64::INFINITY);
         }
-        let keeps_permanent_items = evict == Evict::Old && self.policy.keeps_permanent_items();
-        if keeps_permanent_items && !items.has_expiring_page(id, self.policy) {
-            return None;
-        }
-        let may_be_recent = keeps_permanent_items
-            || evict == Evict::Recent
-            || evict >= Evict::Unwritten && items.moves_to_flash(id, now);
+        let may_be_recent = if evict.spares_permanent_items(self.policy) {
+            if !items.has_expiring_page(id, self.policy) {
+                return None;
+            }
+            true
+        } else {
+            evict == Evict::Recent || (evict >= Evict::Unwritten && items.moves_to_flash(id, now))
+        };
         self.staleness(id).or(may_be_recent.then_some(0.0))
     }
 
