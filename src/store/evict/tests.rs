@@ -951,3 +951,42 @@ fn a_steady_mix_of_sizes_relocates_few_items() {
     let relocated = store.totals().general.reassign_rescues;
     assert!(relocated < 25_000, "{relocated} items in 100,000 sets");
 }
+
+#[test]
+fn a_flush_under_load_does_not_make_later_items_old() {
+    let store = store(&StoreConfig {
+        compress: false,
+        ..testing::config(16)
+    });
+    fill(&store, 300, NOW);
+    store.flush(None, NOW);
+    // A write that finds no page has the horizon measured while all items are dead.
+    store.slots[0]
+        .lock(later(1))
+        .report_lack_of_old_items(later(1));
+    assert!(store.try_update_horizon(later(1)));
+    run_maintenance(&store, later(1));
+
+    for number in 0..35_000 {
+        set(
+            &store,
+            format!("row {number}").as_bytes(),
+            &noise(300),
+            later(2),
+        );
+    }
+    let key = |number| format!("page {number}").into_bytes();
+    for number in 0..15 {
+        set(&store, &key(number), &noise(100_000), later(3));
+    }
+    for number in 35_000..47_000 {
+        set(
+            &store,
+            format!("row {number}").as_bytes(),
+            &noise(300),
+            later(3),
+        );
+    }
+    assert!(store.totals().evicted > 1000);
+    assert!((0..15).all(|number| value(&store, &key(number), later(3)).is_ok()));
+}
