@@ -45,6 +45,8 @@ pub(crate) struct QueueLinks {
     count: u32,
     /// Background compression has visited this item and all older ones.
     visited: ItemHandle,
+    /// A running sort has placed this item and all older ones, see `maintenance/sorting.rs`.
+    sorted: ItemHandle,
 }
 
 impl QueueLinks {
@@ -53,7 +55,39 @@ impl QueueLinks {
         tail: ItemHandle::NONE,
         count: 0,
         visited: ItemHandle::NONE,
+        sorted: ItemHandle::NONE,
     };
+
+    /// Makes the neighbours of an item, or the ends of the queue, refer to it.
+    #[inline(always)]
+    fn link_neighbours(
+        &mut self,
+        memory: &mut ShardMemory,
+        handle: ItemHandle,
+        older: ItemHandle,
+        newer: ItemHandle,
+    ) {
+        if newer.is_none() {
+            self.head = handle;
+        } else {
+            item::set_next(memory.item_header_mut(newer), handle);
+        }
+        if older.is_none() {
+            self.tail = handle;
+        } else {
+            item::set_prev(memory.item_header_mut(older), handle);
+        }
+    }
+
+    /// The item that is next toward the head. The tail follows [`ItemHandle::NONE`].
+    #[inline]
+    fn after(&self, memory: &ShardMemory, handle: ItemHandle) -> ItemHandle {
+        if handle.is_none() {
+            self.tail
+        } else {
+            ItemHeader::read(memory.at(handle)).prev
+        }
+    }
 }
 
 /// The queues of one chunk class.
@@ -91,10 +125,7 @@ impl Queues {
         if list.visited == list.head {
             return None;
         }
-        list.visited = match list.visited.is_none() {
-            true => list.tail,
-            false => ItemHeader::read(memory.at(list.visited)).prev,
-        };
+        list.visited = list.after(memory, list.visited);
         Some(list.visited)
     }
 
@@ -105,13 +136,49 @@ impl Queues {
         }
     }
 
+    /// The item that follows the sorted part of a queue.
+    pub(crate) fn next_unsorted(&self, memory: &ShardMemory, queue: Queue) -> Option<ItemHandle> {
+        let list = &self.lists[queue as usize];
+        (list.sorted != list.head).then(|| list.after(memory, list.sorted))
+    }
+
+    /// Adds the result of [`Self::next_unsorted`] to the sorted part: after `older`, which is another item of its
+    /// queue, or at the tail if that is [`ItemHandle::NONE`].
+    pub(crate) fn sort_after(
+        &mut self,
+        memory: &mut ShardMemory,
+        handle: ItemHandle,
+        older: ItemHandle,
+    ) {
+        let header = ItemHeader::read(memory.at(handle));
+        if header.next == older {
+            self.lists[header.queue() as usize].sorted = handle;
+            return;
+        }
+        let queue = self.unlink(memory, handle);
+        let list = &mut self.lists[queue as usize];
+        let newer = list.after(memory, older);
+        let chunk = memory.item_header_mut(handle);
+        item::set_next(chunk, older);
+        item::set_prev(chunk, newer);
+        list.link_neighbours(memory, handle, older, newer);
+        list.count += 1;
+    }
+
+    /// Makes [`Self::next_unsorted`] start at the tails again.
+    pub(crate) fn forget_sorting(&mut self) {
+        for list in &mut self.lists {
+            list.sorted = ItemHandle::NONE;
+        }
+    }
+
     /// Restores a queue whose links the caller has validated.
     pub(crate) fn adopt(&mut self, queue: Queue, head: ItemHandle, tail: ItemHandle, count: u32) {
         self.lists[queue as usize] = QueueLinks {
             head,
             tail,
             count,
-            visited: ItemHandle::NONE,
+            ..QueueLinks::EMPTY
         };
     }
 
@@ -147,6 +214,9 @@ impl Queues {
         if list.visited == handle {
             list.visited = header.next;
         }
+        if list.sorted == handle {
+            list.sorted = header.next;
+        }
         list.count -= 1;
         header.queue()
     }
@@ -158,17 +228,11 @@ impl Queues {
         if list.visited == from {
             list.visited = to;
         }
-        if header.prev.is_none() {
-            debug_assert_eq!(list.head, from);
-            list.head = to;
-        } else {
-            item::set_next(memory.item_header_mut(header.prev), to);
+        if list.sorted == from {
+            list.sorted = to;
         }
-        if header.next.is_none() {
-            debug_assert_eq!(list.tail, from);
-            list.tail = to;
-        } else {
-            item::set_prev(memory.item_header_mut(header.next), to);
-        }
+        debug_assert_eq!(header.prev.is_none(), list.head == from);
+        debug_assert_eq!(header.next.is_none(), list.tail == from);
+        list.link_neighbours(memory, to, header.next, header.prev);
     }
 }

@@ -136,6 +136,11 @@ impl Items {
         self.queues[chunk_class].moved(&mut self.memory, from, to);
     }
 
+    /// See [`Queues::sort_after`].
+    pub(crate) fn sort_after(&mut self, id: ChunkClassId, handle: ItemHandle, older: ItemHandle) {
+        self.queues[id].sort_after(&mut self.memory, handle, older);
+    }
+
     /// See [`Queues::visit_next`].
     pub(crate) fn visit_next(
         &mut self,

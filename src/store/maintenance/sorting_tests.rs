@@ -1,0 +1,190 @@
+//! Items that arrive with an idle time, in any order.
+
+use larder_base::time::Now;
+use larder_base::util::random::Random;
+use larder_test_support::scale::everyday_or;
+
+use crate::snapshot::fuzz::read;
+use crate::tests::{later, noise, run_maintenance, set, store, value};
+use crate::{Delete, LruPolicy, Store, StoreConfig, testing};
+
+const SESSION_COUNT: u32 = 2500;
+
+fn arrive(store: &Store, key: &str, value: &[u8], idle_s: u32, now: Now) {
+    set(store, key.as_bytes(), value, now);
+    assert!(store.backdate(&store.key(key.as_bytes()), None, idle_s, now));
+}
+
+fn has(store: &Store, key: &str, now: Now) -> bool {
+    store.idle_s(&store.key(key.as_bytes()), now).is_some()
+}
+
+fn lost_sessions(store: &Store, now: Now) -> usize {
+    let is_lost = |number: &u32| !has(store, &format!("session:{number}"), now);
+    (0..SESSION_COUNT).filter(is_lost).count()
+}
+
+fn page(number: u32) -> Vec<u8> {
+    noise(8000 + number as usize * 7919 % 16_000)
+}
+
+/// Writes 20 pages in each of these seconds, which is a 50th of the memory.
+fn write_pages(store: &Store, seconds: std::ops::Range<u32>) {
+    for second in seconds {
+        run_maintenance(store, later(second));
+        for number in second * 20..(second + 1) * 20 {
+            set(
+                store,
+                format!("page:{number}").as_bytes(),
+                &page(number),
+                later(second),
+            );
+        }
+    }
+}
+
+fn configs() -> [StoreConfig; 3] {
+    let mut configs = [16; 3].map(testing::config);
+    configs[1].lru.segmented = false;
+    configs[2].lru.policy = LruPolicy::S3Fifo;
+    configs
+}
+
+/// A full store at second 80, whose oldest items are sessions.
+fn store_with_idle_sessions(config: &StoreConfig) -> Store {
+    let store = store(config);
+    for number in 0..SESSION_COUNT {
+        let value = &noise(60_000)[number as usize * 20..][..400];
+        set(
+            &store,
+            format!("session:{number}").as_bytes(),
+            value,
+            later(0),
+        );
+    }
+    write_pages(&store, 0..80);
+    assert_eq!(lost_sessions(&store, later(80)), 0);
+    store
+}
+
+#[test]
+fn idle_sessions_outlast_old_pages_after_a_snapshot() {
+    for config in configs() {
+        let old = store_with_idle_sessions(&config);
+        // The snapshot is read at the Unix time of `later(0)`.
+        let end = Now {
+            unix_s: later(0).unix_s,
+            ..later(80)
+        };
+        let mut walk = old.begin_snapshot(end);
+        while !old.snapshot_step(&mut walk, end) {}
+        let (_, file) = old.end_snapshot(walk, end);
+        let store = store(&config);
+        read(&store, &file).unwrap();
+        write_pages(&store, 80..140);
+        assert_eq!(lost_sessions(&store, later(140)), 0);
+    }
+}
+
+#[test]
+fn idle_sessions_outlast_old_pages_that_move_to_a_full_store() {
+    for config in configs() {
+        let store = store_with_idle_sessions(&config);
+        let now = later(80);
+        for batch in 0..50 {
+            let numbers = batch * 20..(batch + 1) * 20;
+            let key = |number| format!("moved:{number}").into_bytes();
+            for number in numbers.clone() {
+                set(&store, &key(number), &page(number), now);
+            }
+            // A migration sends the idle times in a later request.
+            run_maintenance(&store, now);
+            for number in numbers {
+                store.backdate(&store.key(&key(number)), None, number * 37 % 45, now);
+            }
+        }
+        write_pages(&store, 80..120);
+        assert_eq!(lost_sessions(&store, later(120)), 0);
+    }
+}
+
+#[test]
+fn arrivals_are_evicted_in_the_order_of_their_idle_times() {
+    // Ages of all magnitudes, and ages that differ little after a quiet night.
+    let idle_times: [fn(u32) -> u32; 2] = [|rank| 2 + rank * rank / 10, |rank| 30_000 + rank / 10];
+    for idle_s in idle_times {
+        let store = store(&StoreConfig {
+            compress: false,
+            ..testing::config(8)
+        });
+        for rank in (0..7000).map(|number| number * 4001 % 7000) {
+            arrive(
+                &store,
+                &format!("{rank:04}"),
+                &noise(1000),
+                idle_s(rank),
+                later(0),
+            );
+        }
+        run_maintenance(&store, later(0));
+        for number in (0..).take_while(|_| store.totals().evicted < 1000) {
+            set(
+                &store,
+                format!("n{number}").as_bytes(),
+                &noise(1000),
+                later(1),
+            );
+        }
+        let first_lost = (0..7000).find(|rank| !has(&store, &format!("{rank:04}"), later(1)));
+        assert!(first_lost > Some(5300), "{first_lost:?}");
+    }
+}
+
+#[test]
+fn sorting_hides_no_arrival_from_compression() {
+    let store = store(&testing::config(8));
+    let page = noise(2000).repeat(8);
+    for number in 0..1500 {
+        // Values that do not shrink stay in the queue, and so keep the position of compression.
+        let value = if number % 50 == 0 {
+            &noise(16_000)
+        } else {
+            &page
+        };
+        arrive(
+            &store,
+            &number.to_string(),
+            value,
+            2 + number * 37 % 500,
+            later(0),
+        );
+        run_maintenance(&store, later(0));
+    }
+    assert_eq!(store.totals().evicted, 0);
+}
+
+#[test]
+fn clients_may_change_the_queues_during_a_sort() {
+    for (seed, config) in (0..everyday_or(3, 30)).zip(configs().into_iter().cycle()) {
+        let store = store(&StoreConfig {
+            memory_limit: 4 << 20,
+            ..config
+        });
+        let mut random = Random::new(seed);
+        for step in 0..40_000 {
+            let now = later(step / 1000);
+            let key = random.below(8000).to_string();
+            let content = noise([30, 700, 700, 5000][random.between(0, 3) as usize]);
+            match random.below(200) {
+                0 => _ = store.maintenance(now),
+                1..80 => arrive(&store, &key, &content, random.between(0, 3000), now),
+                80..100 => _ = set(&store, key.as_bytes(), &content, now),
+                100..110 => _ = store.delete(&store.key(key.as_bytes()), &Delete::default(), now),
+                _ => _ = value(&store, key.as_bytes(), now),
+            }
+        }
+        run_maintenance(&store, later(40));
+        run_maintenance(&store, later(200));
+        store.check();
+    }
+}
