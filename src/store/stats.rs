@@ -376,6 +376,7 @@ impl Shard {
     pub(super) fn reset_stats(&mut self) {
         self.totals = StoreCounters::default();
         self.replicas.reset_stats();
+        self.items.evidence_mut().reset_stats();
         for stats in self.stats.iter_mut() {
             *stats = SlabCounters {
                 mem_requested: stats.mem_requested,

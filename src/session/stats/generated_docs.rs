@@ -108,6 +108,14 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "items evicted because their page was moved to another slab class",
             ),
             (
+                "hits_won_over_lru",
+                "estimated hits on items that a plain LRU cache with 15/16 of the memory would have evicted; not counted with a flash tier, without page moves or with `--slab-automove-bias 0`",
+            ),
+            (
+                "hits_lost_to_lru",
+                "estimated misses of evicted items that such a cache would still hold",
+            ),
+            (
                 "grace_hits",
                 "gets in a grace period (`--grace`) that were served the stale value",
             ),

@@ -198,7 +198,9 @@ impl Items {
         let chunk = self.chunk(handle);
         let header = ItemHeader::read(chunk);
         if header.age(tick) >= HOT_AGE {
-            self.count_traffic(Use::Read, header.key_size(), header.value_size(chunk), now);
+            let value_size = header.value_size(chunk);
+            self.audit_hit(handle, header.last_use(tick));
+            self.count_traffic(Use::Read, header.key_size(), value_size, now);
         }
         item::set_access(self.header_mut(handle), tick);
     }

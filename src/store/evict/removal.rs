@@ -70,7 +70,8 @@ impl Shard {
         if header.is(Flag::ACTIVE) {
             stats.evicted_active += 1;
         }
-        self.count_evicted_size(self.items.memory_size(handle, &header));
+        let size = self.items.memory_size(handle, &header);
+        self.count_evicted_size(size);
         self.replicas.count_evicted(self.items.stamp_of(&header));
         if let Some(reads) = &mut self.reads {
             reads.record_eviction(chunk_class, header.last_use(self.items.tick(now)));
@@ -79,6 +80,12 @@ impl Shard {
         if let Some((hash, found)) = self.items.find_at(handle, header) {
             if self.sampling.includes(KeyHash(hash)) {
                 self.record_departure(KeyHash(hash), MissCause::Evicted);
+            }
+            if self.items.evidence().samples(hash, size) {
+                let last_use = header.last_use(self.items.tick(now));
+                let class = self.items.slab_class(chunk_class);
+                let evidence = self.items.evidence_mut();
+                evidence.add_ghost(hash, class, size, last_use, expiry);
             }
             self.remove(hash, found);
         }

@@ -35,6 +35,9 @@ const AGE_ITEMS_MAX: usize = 4;
 /// passes through COLD. It must not go sooner because the unread items are in another class.
 const PROVEN_DISCOUNT: f64 = 1.0 / 3.0;
 
+/// Replaces the size weight of an oversized class (see `audit/`), and exceeds that of any size.
+const OVERSIZED_WEIGHT: f64 = 1e30;
+
 /// Free chunks that add up to this many pages are [`Spare::Ample`].
 const AMPLE_PAGES: u64 = 8;
 
@@ -296,7 +299,7 @@ impl Views<'_> {
         let tick = self.items.tick(self.now);
         let on_hit = self.policy.on_hit();
         let is_old = |header: &ItemHeader| !self.horizon.is_recent(header, tick);
-        let pressure = self.policy.age_queues().into_iter().find_map(|queue| {
+        self.policy.age_queues().into_iter().find_map(|queue| {
             let (count, total) = self
                 .items
                 .headers_from_tail(id, queue)
@@ -310,11 +313,15 @@ impl Views<'_> {
                 return None;
             }
             let last_use = tick.minus(Age(total / count));
-            let is_proven = Some(queue) == self.policy.proven_queue();
-            let discount = if is_proven { PROVEN_DISCOUNT } else { 1.0 };
-            Some(self.horizon.pressures.since(last_use) * discount)
-        })?;
-        Some(pressure * self.weights[id])
+            let weight = if self.items.is_oversized(id, last_use) {
+                OVERSIZED_WEIGHT
+            } else if Some(queue) == self.policy.proven_queue() {
+                self.weights[id] * PROVEN_DISCOUNT
+            } else {
+                self.weights[id]
+            };
+            Some(self.horizon.pressures.since(last_use) * weight)
+        })
     }
 }
 
@@ -358,14 +365,14 @@ impl Items {
     }
 
     /// This shard's part of [`PROTECTED_SIZE`].
-    fn protected_pages(&self) -> u64 {
+    pub(super) fn protected_pages(&self) -> u64 {
         let size = PROTECTED_SIZE / u64::from(self.common().shard_count);
         let size = size.min(self.common().memory_per_shard() / PROTECTED_SHARE);
         size / self.pool().page_size()
     }
 
     /// The number of pages in the whole slab class that this chunk class belongs to.
-    fn slab_class_pages(&self, chunk_class: ChunkClassId) -> u64 {
+    pub(super) fn slab_class_pages(&self, chunk_class: ChunkClassId) -> u64 {
         let classes = self.classes();
         classes
             .chunk_classes_of(classes.chunk_class(chunk_class).class)

@@ -232,6 +232,7 @@ impl Shard {
         self.replicas.count_all_as_flushed();
         self.restart_expiry_scan();
         self.record_sampled_flush();
+        self.items.evidence_mut().clear();
     }
 
     /// Records a prefix flush: items up to this write sequence number must be checked against the table of flushed

@@ -35,6 +35,7 @@ impl Shard {
     ) -> Result<DeleteStatus, AllocError> {
         let hash = key.hash.0;
         let Ok(old) = self.find_or_reclaim(key, now) else {
+            self.items.evidence_mut().remove_ghost(hash);
             if let Some(old) = self.find_in_grace(key.bytes, hash) {
                 self.remove(hash, old);
             }

@@ -29,6 +29,10 @@ impl Cooldowns {
         self.0[donor] = LENGTH;
     }
 
+    pub(in crate::evict) fn end(&mut self, chunk_class: ChunkClassId) {
+        self.0[chunk_class] = 0;
+    }
+
     /// Must be called when a class has run out of old items, so that one that really grows is soon free to.
     pub(in crate::evict) fn shorten(&mut self, chunk_class: ChunkClassId) {
         self.0[chunk_class] = self.0[chunk_class].saturating_sub(1);

@@ -108,6 +108,10 @@ impl Backoffs {
         writes >= self.0[chunk_class]
     }
 
+    pub(in crate::evict) fn end(&mut self, chunk_class: ChunkClassId) {
+        self.0[chunk_class] = 0;
+    }
+
     /// Must be called after a search among `class_count` classes has failed.
     pub(in crate::evict) fn begin(
         &mut self,

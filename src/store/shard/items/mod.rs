@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::Common;
 use crate::clock::traffic::ShardTraffic;
+use crate::evict::audit::evidence::Evidence;
 use crate::index::Index;
 use crate::item::ItemHeader;
 use crate::memory::arena::ShardMemory;
@@ -32,6 +33,7 @@ pub(crate) struct Items {
     queues: ByChunkClass<Queues>,
     sequence: u64,
     traffic: ShardTraffic,
+    evidence: Evidence,
 }
 
 impl Items {
@@ -55,6 +57,7 @@ impl Items {
             queues: chunk_classes.with_each(Queues::EMPTY),
             sequence: 0,
             traffic: ShardTraffic::default(),
+            evidence: Evidence::EMPTY,
         })
     }
 
@@ -97,6 +100,16 @@ impl Items {
         &mut self.traffic
     }
 
+    #[inline(always)]
+    pub(crate) fn evidence(&self) -> &Evidence {
+        &self.evidence
+    }
+
+    #[inline(always)]
+    pub(crate) fn evidence_mut(&mut self) -> &mut Evidence {
+        &mut self.evidence
+    }
+
     pub(crate) fn chunk_class_ids(&self) -> ChunkClassIds {
         self.queues.ids()
     }
@@ -104,6 +117,12 @@ impl Items {
     #[inline(always)]
     pub(crate) fn chunk_size(&self, chunk_class: ChunkClassId) -> usize {
         self.common.classes.chunk_class(chunk_class).chunk_size
+    }
+
+    /// The slab class that a chunk class belongs to.
+    #[inline(always)]
+    pub(crate) fn slab_class(&self, chunk_class: ChunkClassId) -> u8 {
+        self.common.classes.chunk_class(chunk_class).class
     }
 
     /// The shard's write counter. Each write increments it, and stores the result in the item as its write sequence
