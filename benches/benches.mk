@@ -15,7 +15,7 @@ check-instructions: ## Compare instructions per request with benches/instruction
 	@$(INSTALL) valgrind
 	$(CARGO) run --locked --release --example instructions
 
-check-hit-ratios: ## Compare hit ratios with benches/hit_ratio/recorded.txt
+check-hit-ratios: ## Compare hit ratios with benches/hit_ratio/recorded.txt, and with an exact LRU cache
 	$(CARGO) run --locked --release --example recorded_hit_ratios -- $(ARGS)
 
 bench: ## Benchmark store, protocols and sessions in process

@@ -59,7 +59,7 @@ impl InProcess {
         sizes.map(|size| (size.percent, size.hit_ratio)).collect()
     }
 
-    fn is_hit(&self, key: &[u8]) -> bool {
+    pub(crate) fn is_hit(&self, key: &[u8]) -> bool {
         let key = self.store.key(key);
         self.store
             .fetch(&key, self.now, &Fetch::default(), |fetched| {

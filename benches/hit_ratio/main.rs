@@ -34,6 +34,8 @@ mod load_tools;
 mod mix_client;
 mod mix_table;
 mod mix_values;
+#[expect(dead_code, reason = "`check.rs` runs the search")]
+mod phases;
 mod recorded;
 mod replay;
 mod size_mixes;

@@ -10,6 +10,7 @@ use std::{env, fs, thread};
 
 use crate::in_process::InProcess;
 use crate::mix_client::MixClient;
+use crate::phases::rows::PHASED_LOADS;
 use crate::size_mixes::{MIXES, SMALL_CACHE};
 use crate::turnover::{TURNOVER_LOADS, TURNOVERS_S};
 use crate::web_workload::WEB_LOADS;
@@ -55,6 +56,9 @@ fn rows() -> Vec<Row> {
             rows.push((name, Box::new(move || load.run(turnover_s))));
         }
     }
+    for load in PHASED_LOADS {
+        rows.push((format!("phases: {}", load.name), Box::new(|| load.run())));
+    }
     rows
 }
 
@@ -73,8 +77,11 @@ pub(crate) fn compare(only: &str) -> io::Result<Vec<String>> {
         "\n| hits of the store in process | recorded | now | points |\n|---|---|---|---|"
     )?;
     let rows = rows();
-    let selected = rows.iter().filter(|(name, _)| name.contains(only));
-    let mut measured = measure(&selected.collect::<Vec<_>>())?.into_iter();
+    let selected: Vec<_> = rows
+        .iter()
+        .filter(|(name, _)| name.contains(only))
+        .collect();
+    let mut measured = in_parallel(&selected, |(_, run)| Ok(run()? * 100.0))?.into_iter();
     for (name, _) in &rows {
         let mut percent = recorded_for(&recorded, name);
         if name.contains(only)
@@ -109,23 +116,26 @@ pub(crate) fn check(only: &str) -> io::Result<()> {
     verdict(&compare(only)?)
 }
 
-/// Returns the hit ratios in percent. Runs as many rows at a time as there are cores, because each has its own store.
-fn measure(rows: &[&Row]) -> io::Result<Vec<f64>> {
+/// Runs as many workloads at a time as there are cores, because each has its own store. Keeps their order.
+pub(crate) fn in_parallel<W: Sync, T: Clone + Send>(
+    workloads: &[W],
+    run: impl Fn(&W) -> io::Result<T> + Sync,
+) -> io::Result<Vec<T>> {
     let next = AtomicUsize::new(0);
     let work = || {
         let mut done = Vec::new();
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some((_, run)) = rows.get(at) else {
+            let Some(workload) = workloads.get(at) else {
                 return Ok(done);
             };
-            // Compression keeps state per thread, which must not carry over from the previous row.
-            done.push((at, in_threads(1, run)?[0] * 100.0));
+            // Compression keeps state per thread, which must not carry over from the previous workload.
+            done.push((at, in_threads(1, &|| run(workload))?.remove(0)));
         }
     };
     let mut done = in_threads(thread::available_parallelism()?.get(), &work)?.concat();
     done.sort_by_key(|(at, _)| *at);
-    Ok(done.into_iter().map(|(_, percent)| percent).collect())
+    Ok(done.into_iter().map(|(_, result)| result).collect())
 }
 
 fn in_threads<T: Send>(
