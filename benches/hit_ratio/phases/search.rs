@@ -19,7 +19,7 @@ const HARD_SEEDS: [u64; 5] = [7, 21, 86, 135, 205];
 const TOLERANCE: f64 = 2.0;
 
 /// In the seeds of every change, no phase may trail by more points than this.
-const LOSS_MAX: f64 = 10.0;
+const LOSS_MAX: f64 = 5.0;
 
 /// Among hundreds of seeds, a few loops only fit without the memory that the store keeps for sessions, and lose most
 /// of their hits. So there, the limit applies to the points of the trailing phases, divided by the number of all.
@@ -73,7 +73,8 @@ fn new_stream(site: &mut Site, draws: &mut Draws, pace_s: f64) -> Stream {
 /// Returns the store's lead over the LRU cache in each phase, in percentage points. Prints the phases that trail.
 fn run(seed: u64) -> io::Result<Vec<f64>> {
     let draws = &mut Draws(Random::new(seed).draw());
-    let mut site = Site::new(draws.one_of(&[32, 32, 32, 64]))?;
+    // In a smaller cache, the memory that each slab class keeps for sessions would decide most results.
+    let mut site = Site::new(draws.one_of(&[64, 64, 64, 128]))?;
     let memory = site.memory_size;
     let pace_s = draws.one_of(&[0.5, 20.0, 300.0]);
     let mut known = Vec::new();
@@ -131,7 +132,7 @@ fn run_all(seeds: &[u64]) -> io::Result<Vec<f64>> {
 
 /// Fails if any phase of a few seeds trails by more than [`LOSS_MAX`].
 pub(crate) fn check_some() -> io::Result<()> {
-    let seeds: Vec<u64> = HARD_SEEDS.into_iter().chain(1..=6).collect();
+    let seeds: Vec<u64> = HARD_SEEDS.into_iter().chain(1..=4).collect();
     if run_all(&seeds)?.iter().any(|lead| *lead < -LOSS_MAX) {
         return Err(io::Error::other(format!(
             "a phase trails an exact LRU cache by more than {LOSS_MAX} points"

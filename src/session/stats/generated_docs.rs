@@ -109,11 +109,11 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "hits_won_over_lru",
-                "estimated hits on items that a plain LRU cache with 15/16 of the memory would have evicted; not counted with a flash tier, without page moves or with `--slab-automove-bias 0`",
+                "estimated hits on items that a plain LRU cache with 15/16 of the memory would have evicted",
             ),
             (
                 "hits_lost_to_lru",
-                "estimated misses of evicted items that such a cache would still hold",
+                "estimated misses of evicted items that such a cache would still hold. Neither field counts with a flash tier, without page moves or with `--slab-automove-bias 0`",
             ),
             (
                 "grace_hits",

@@ -365,7 +365,7 @@ impl Items {
     }
 
     /// This shard's part of [`PROTECTED_SIZE`].
-    pub(super) fn protected_pages(&self) -> u64 {
+    fn protected_pages(&self) -> u64 {
         let size = PROTECTED_SIZE / u64::from(self.common().shard_count);
         let size = size.min(self.common().memory_per_shard() / PROTECTED_SHARE);
         size / self.pool().page_size()

@@ -67,7 +67,7 @@ struct Sort {
 struct Runs {
     /// From the oldest run.
     ends: Vec<RunEnd>,
-    /// The leading bits that the times in a run have in common.
+    /// Times are rounded to this many significant bits.
     precision: u32,
     /// The items that have been sorted since compression last started at the tail.
     unvisited_count: u32,

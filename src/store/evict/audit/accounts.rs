@@ -19,6 +19,14 @@ const TOLERATED_HITS: f64 = 8.0;
 /// A won hit pays for this many lost ones. It may be a user who is still logged in, and sessions outrank hits.
 const WON_HIT_WORTH: f64 = 32.0;
 
+/// A won hit is worth only one while the store trails the LRU cache by more than this share of the lookups. Otherwise
+/// a crawler that reads a few abandoned items could cost a job all its hits.
+const DEFICIT_MAX: f64 = 0.25;
+
+/// One audit gives a class credit for its won hits, and at most this many more. With their full worth, a class that
+/// was busy could stay abandoned for many turnovers.
+const EXTRA_CREDIT_MAX: f64 = WON_HIT_WORTH;
+
 /// The hits and misses between two audits.
 #[derive(Debug)]
 pub(super) struct Tally {
@@ -49,13 +57,13 @@ impl Tally {
 
 /// The memory of a class, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Holding {
+pub(super) struct ClassMemory {
     pub(super) stored: u64,
     pub(super) overstayers: u64,
     pub(super) ghosts: u64,
 }
 
-impl Holding {
+impl ClassMemory {
     /// Its size in the LRU cache, as a share of its size in the store.
     pub(super) fn lru_share(&self) -> f64 {
         (self.stored - self.overstayers + self.ghosts) as f64 / self.stored as f64
@@ -66,6 +74,8 @@ impl Holding {
 pub(super) struct Accounts {
     /// In hits. A credit is negative.
     debts: BySlabClass<f64>,
+    /// The lost hits less the won ones.
+    deficit: f64,
     misses: f64,
     lookups: f64,
 }
@@ -73,6 +83,7 @@ pub(super) struct Accounts {
 impl Accounts {
     pub(super) const ZERO: Self = Self {
         debts: [0.0; SLAB_CLASS_COUNT_MAX],
+        deficit: 0.0,
         misses: 0.0,
         lookups: 0.0,
     };
@@ -81,43 +92,53 @@ impl Accounts {
     pub(super) fn fade(&mut self, turnovers: f64) {
         let left = 0.5_f64.powf(turnovers / HALF_LIFE);
         self.debts.iter_mut().for_each(|debt| *debt *= left);
+        self.deficit *= left;
         self.misses *= left;
         self.lookups *= left;
     }
 
     /// Books a tally, and returns the classes that must shrink.
-    pub(super) fn charge(&mut self, tally: &Tally, holdings: &BySlabClass<Holding>) -> Vec<usize> {
+    pub(super) fn charge(&mut self, tally: &Tally, memory: &BySlabClass<ClassMemory>) -> Vec<u8> {
         // A ghost can stand for thousands of small items, but no more hits were lost than clients have missed.
         let lost = tally.lost.min(tally.misses) as f64;
-        let all_overstayers: u64 = holdings.iter().map(|holding| holding.overstayers).sum();
-        let price = lost / all_overstayers.max(1) as f64;
+        self.deficit += lost - tally.won.iter().sum::<u64>() as f64;
         self.misses += tally.misses as f64;
         self.lookups += (tally.misses + tally.hits) as f64;
+        let worth = if self.deficit > DEFICIT_MAX * self.lookups {
+            1.0
+        } else {
+            WON_HIT_WORTH
+        };
+        let all_overstayers: u64 = memory.iter().map(|class| class.overstayers).sum();
+        let lost_per_byte = lost / all_overstayers.max(1) as f64;
+
         let mut debtors = Vec::new();
-        for (id, holding) in holdings.iter().enumerate() {
-            let Holding {
-                overstayers,
-                ghosts,
-                ..
-            } = *holding;
-            let won = tally.won[id] as f64;
-            // With a credit for the full worth, a class that was busy could stay abandoned for many turnovers.
-            let credit_max = won + WON_HIT_WORTH;
-            let loss = (price * overstayers as f64 - won * WON_HIT_WORTH).max(-credit_max);
-            self.debts[id] += loss;
+        for (class, memory) in (0_u8..).zip(memory) {
+            let won = tally.won[usize::from(class)] as f64;
+            let loss = lost_per_byte * memory.overstayers as f64 - won * worth;
+            let debt = &mut self.debts[usize::from(class)];
+            *debt += loss.max(-won - EXTRA_CREDIT_MAX);
             // An old debt is not enough. Sessions must not pay for the items that had their size before.
-            if loss > 0.0 && self.debts[id] > 0.0 && overstayers > ghosts {
-                debtors.push(id);
+            if loss > 0.0 && *debt > 0.0 && memory.overstayers > memory.ghosts {
+                debtors.push((*debt / memory.overstayers as f64, class));
             }
         }
-        let debt_per_byte = |id: &usize| self.debts[*id] / holdings[*id].overstayers as f64;
-        debtors.sort_unstable_by(|a, b| debt_per_byte(a).total_cmp(&debt_per_byte(b)));
-        let mut tolerance =
+        debtors.sort_unstable_by(|(a, _), (b, _)| a.total_cmp(b));
+        self.beyond_tolerance(debtors.into_iter().map(|(_, class)| class))
+    }
+
+    /// The tolerance goes to the first debtors. Returns the others.
+    fn beyond_tolerance(&self, debtors: impl Iterator<Item = u8>) -> Vec<u8> {
+        let tolerance =
             TOLERATED_HITS + (TOLERATED_MISSES * self.misses).min(TOLERATED_LOOKUPS * self.lookups);
-        debtors.retain(|id| {
-            tolerance -= self.debts[*id];
-            tolerance < 0.0
-        });
-        debtors
+        let mut total_debt = 0.0;
+        let mut beyond = Vec::new();
+        for class in debtors {
+            total_debt += self.debts[usize::from(class)];
+            if total_debt > tolerance {
+                beyond.push(class);
+            }
+        }
+        beyond
     }
 }

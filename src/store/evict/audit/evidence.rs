@@ -20,6 +20,10 @@ const SHARD_ENTRY_COUNT_MIN: usize = 16;
 /// A ghost stands for at least the memory limit divided by this.
 const GHOSTS_PER_MEMORY: u64 = 2048;
 
+/// The audit leaves this many bytes to each slab class, because unread sessions look like abandoned items. memcached
+/// keeps as much, however small the cache.
+const EXEMPT_SIZE: u64 = 2 << 20;
+
 /// An evicted item that the LRU cache still holds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Ghost {
@@ -27,8 +31,9 @@ pub(super) struct Ghost {
     pub(super) class: u8,
     pub(super) last_use: Tick,
     expiry: Expiry,
-    /// The memory and the number of all the items that it stands for.
+    /// The memory of all the items that it stands for.
     pub(super) size: u32,
+    /// The number of those items.
     count: u32,
 }
 
@@ -50,8 +55,8 @@ pub(crate) struct Evidence {
     audited_at: Tick,
     /// A class with more pages than this is oversized.
     page_limits: BySlabClass<Option<u64>>,
-    /// Smaller items are sampled. Zero while there is no audit.
-    ghost_size: u32,
+    /// Each evicted item of this size leaves a ghost, and smaller ones do in proportion.
+    sampled_size: u32,
     /// Its length is a power of two. Empty while there is no audit.
     ghosts: Vec<Ghost>,
     tally: Tally,
@@ -64,7 +69,7 @@ impl Evidence {
         edge: Tick::MIN,
         audited_at: Tick::MIN,
         page_limits: [None; SLAB_CLASS_COUNT_MAX],
-        ghost_size: 0,
+        sampled_size: 0,
         ghosts: Vec::new(),
         tally: Tally::ZERO,
         totals: AuditedHits { won: 0, lost: 0 },
@@ -95,7 +100,7 @@ impl Evidence {
     #[inline(always)]
     pub(in crate::evict) fn samples(&self, hash: u64, size: u32) -> bool {
         let fraction = (hash >> 16) & u64::from(u32::MAX);
-        (fraction * u64::from(self.ghost_size)) >> 32 < u64::from(size)
+        (fraction * u64::from(self.sampled_size)) >> 32 < u64::from(size)
     }
 
     #[inline(never)]
@@ -110,7 +115,7 @@ impl Evidence {
         if self.ghosts.is_empty() || self.is_overstayer(last_use) {
             return;
         }
-        let total_size = self.ghost_size.max(size);
+        let total_size = self.sampled_size.max(size);
         *self.entry(hash) = Ghost {
             hash,
             class,
@@ -164,7 +169,7 @@ impl Evidence {
 
 impl Items {
     pub(super) fn begin_audit_period(&mut self, edge: Tick, now: Now) {
-        let ghost_size = self.common().memory_limit() / GHOSTS_PER_MEMORY;
+        let sampled_size = self.common().memory_limit() / GHOSTS_PER_MEMORY;
         let entry_count = ENTRY_COUNT / usize::from(self.common().shard_count);
         let entry_count = entry_count.max(SHARD_ENTRY_COUNT_MIN).next_power_of_two();
         let tick = self.tick(now);
@@ -172,7 +177,7 @@ impl Items {
         evidence.edge = edge;
         evidence.audited_at = tick;
         evidence.page_limits.fill(None);
-        evidence.ghost_size = u32::try_from(ghost_size).unwrap_or(u32::MAX);
+        evidence.sampled_size = u32::try_from(sampled_size).unwrap_or(u32::MAX);
         evidence.ghosts.resize(entry_count, Ghost::NONE);
     }
 
@@ -186,16 +191,14 @@ impl Items {
         })
     }
 
-    /// Makes a slab class oversized until this share of its pages is left, or until the next audit. It keeps twice the
-    /// protected size, as in memcached, because sessions that nobody reads for a night look like abandoned items.
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "a class number is small, and the share is below one"
-    )]
-    pub(super) fn limit_class(&mut self, class: usize, share: f64) {
-        let pages = self.slab_class_pages(self.classes().chunk_classes_of(class as u8).start);
-        let limit = ((pages as f64 * share) as u64).max(2 * self.protected_pages());
-        self.evidence_mut().page_limits[class] = Some(limit);
+    /// Makes a slab class oversized until this share of its pages is left, or until the next audit.
+    #[expect(clippy::cast_possible_truncation, reason = "the share is below one")]
+    pub(super) fn limit_class(&mut self, class: u8, share: f64) {
+        let pages = self.slab_class_pages(self.classes().chunk_classes_of(class).start);
+        let exempt_size = EXEMPT_SIZE / u64::from(self.common().shard_count);
+        let exempt_pages = exempt_size.div_ceil(self.pool().page_size());
+        let limit = exempt_pages.max((pages as f64 * share) as u64);
+        self.evidence_mut().page_limits[usize::from(class)] = Some(limit);
     }
 
     /// Must be called for a hit on an item that has been idle, with its previous use.

@@ -7,7 +7,7 @@
 //!
 //! A slab class that costs hits and wins next to none is *oversized*. Its old items go before all others, until it has
 //! the size that it has in the LRU cache. A night, a scan or a batch of writes loses no hit, and so leaves idle
-//! sessions alone. The retention rule and the protected size (see `view.rs`) still apply.
+//! sessions alone. The retention rule still applies.
 //!
 //! * `evidence.rs`: what a shard counts between two audits.
 //! * `accounts.rs`: decides which classes must shrink.
@@ -28,7 +28,7 @@ use crate::Store;
 use crate::item::tick::Tick;
 use crate::shard::Shard;
 use crate::slot::Exempt;
-use accounts::{Accounts, BySlabClass, Holding, Tally};
+use accounts::{Accounts, BySlabClass, ClassMemory, Tally};
 use evidence::Ghost;
 
 /// One in this many measurements of the horizon includes an audit.
@@ -55,6 +55,30 @@ pub(super) struct Audit {
     tick: Tick,
     evicted_size: u64,
     accounts: Accounts,
+}
+
+impl Audit {
+    fn memory_by_class(
+        &self,
+        samples: &[Sample],
+        sample_size: u64,
+        ghosts: &[Ghost],
+    ) -> BySlabClass<ClassMemory> {
+        // After a time without evictions, the tally can be older than the items. Those have not caused its losses.
+        let last_charged = self.edge.min(self.tick);
+        let mut memory = [ClassMemory::default(); SLAB_CLASS_COUNT_MAX];
+        for sample in samples {
+            let class = &mut memory[usize::from(sample.class)];
+            class.stored += sample_size;
+            if sample.last_use <= last_charged {
+                class.overstayers += sample_size;
+            }
+        }
+        for ghost in ghosts.iter().filter(|ghost| ghost.last_use > self.edge) {
+            memory[usize::from(ghost.class)].ghosts += u64::from(ghost.size);
+        }
+        memory
+    }
 }
 
 /// Finds the last use of the newest item that the LRU cache has no room for. Both lists must be sorted from the most
@@ -99,17 +123,20 @@ impl Store {
         evicted_size: u64,
         now: Now,
     ) {
-        let slots = self.slots.iter();
-        let shards = slots.map(|slot| slot.lock_without_flush(Exempt::Bookkeeping));
+        let lock_each_shard = || {
+            self.slots
+                .iter()
+                .map(|slot| slot.lock_without_flush(Exempt::Bookkeeping))
+        };
         if !self.slots[0].inspect().needs_audit() {
             if past.take().is_some() {
-                shards.for_each(|mut shard| shard.items.evidence_mut().clear());
+                lock_each_shard().for_each(|mut shard| shard.items.evidence_mut().clear());
             }
             return;
         }
         let mut tally = Tally::ZERO;
         let mut ghosts = Vec::new();
-        for mut shard in shards.clone() {
+        for mut shard in lock_each_shard() {
             shard.items.collect_evidence(&mut tally, &mut ghosts, now);
         }
         ghosts.sort_unstable_by_key(|ghost| Reverse(ghost.last_use));
@@ -121,35 +148,21 @@ impl Store {
             accounts: Accounts::ZERO,
         });
         audit.edge = audit.edge.max(find_edge(samples, sample_size, &ghosts));
-        // After a time without evictions, the tally can be older than the items. Those have not caused its losses.
-        let tick = self.common.clock.at(now.uptime());
-        let last_liable = audit.edge.min(std::mem::replace(&mut audit.tick, tick));
-        let mut holdings = [Holding::default(); SLAB_CLASS_COUNT_MAX];
-        for sample in samples {
-            let holding = &mut holdings[usize::from(sample.class)];
-            holding.stored += sample_size;
-            if sample.last_use <= last_liable {
-                holding.overstayers += sample_size;
-            }
-        }
-        for ghost in ghosts
-            .iter()
-            .take_while(|ghost| ghost.last_use > audit.edge)
-        {
-            holdings[usize::from(ghost.class)].ghosts += u64::from(ghost.size);
-        }
-        let evicted = evicted_size - std::mem::replace(&mut audit.evicted_size, evicted_size);
-        audit
-            .accounts
-            .fade(evicted as f64 / self.memory_limit() as f64);
-        let oversized = audit.accounts.charge(&tally, &holdings);
+        let memory = audit.memory_by_class(samples, sample_size, &ghosts);
+        let turnovers = (evicted_size - audit.evicted_size) as f64 / self.memory_limit() as f64;
+        audit.accounts.fade(turnovers);
+        let oversized = audit.accounts.charge(&tally, &memory);
+        audit.tick = self.common.clock.at(now.uptime());
+        audit.evicted_size = evicted_size;
 
-        for mut shard in shards {
+        for mut shard in lock_each_shard() {
             shard.items.begin_audit_period(audit.edge, now);
             for &class in &oversized {
-                shard.items.limit_class(class, holdings[class].lru_share());
+                shard
+                    .items
+                    .limit_class(class, memory[usize::from(class)].lru_share());
             }
-            shard.offer_oversized_classes(&holdings, audit.edge);
+            shard.offer_oversized_classes(&memory, audit.edge);
         }
     }
 }
@@ -157,21 +170,21 @@ impl Store {
 impl Shard {
     /// Lets the classes that are larger in the LRU cache ask for the pages of oversized ones. A backoff or a cooldown
     /// can last a turnover.
-    fn offer_oversized_classes(&mut self, holdings: &BySlabClass<Holding>, edge: Tick) {
+    fn offer_oversized_classes(&mut self, memory: &BySlabClass<ClassMemory>, edge: Tick) {
         let is_oversized = |id| self.items.is_oversized(id, edge);
         if !self.items.chunk_class_ids().any(is_oversized) {
             return;
         }
         for id in self.items.chunk_class_ids() {
-            let holding = holdings[usize::from(self.items.slab_class(id))];
-            if holding.ghosts > holding.overstayers {
+            let class = memory[usize::from(self.items.slab_class(id))];
+            if class.ghosts > class.overstayers {
                 self.eviction.backoffs.end(id);
                 self.eviction.cooldowns.end(id);
             }
         }
     }
 
-    /// Only size weights need an audit. Beside a flash tier, an LRU cache in memory is no yardstick.
+    /// Only size weights need an audit. Beside a flash tier, hits cannot be compared with those of a cache in memory.
     fn needs_audit(&self) -> bool {
         self.evicts()
             && self.balance.is_automatic()

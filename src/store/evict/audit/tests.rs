@@ -126,20 +126,49 @@ fn a_standby_takes_reported_reads_as_evidence() {
     assert!(hits >= 98, "{hits}%");
 }
 
-#[test]
-fn rows_that_are_seldom_read_keep_their_memory() {
-    let mut site = Site::new(|_| ());
-    let mut lookups = 0;
-    site.run_job_with(6, |store, key, now| {
-        lookups += 1;
-        if lookups % 4 == 0 {
-            let row = format!("row:{}", lookups * 7919 % ROW_COUNT);
+/// Runs the job with a lookup of a row after every fourth page. Only one in `interval` of the pages is looked up, and
+/// the others are rewritten while a client misses a key that nobody stores.
+fn run_job_beside_row_lookups(site: &mut Site, interval: usize) -> usize {
+    let mut count = 0;
+    site.run_job_with(8, |store, key, now| {
+        count += 1;
+        if count % 4 == 0 {
+            let row = format!("row:{}", count * 7919 % ROW_COUNT);
             let _ = value(store, row.as_bytes(), now);
         }
+        let key = if count % interval == 0 {
+            key
+        } else {
+            b"absent"
+        };
         value(store, key, now).is_ok()
-    });
+    })
+}
+
+#[test]
+fn seldom_read_rows_keep_their_memory_although_they_cost_more_hits_than_they_win() {
+    let mut site = Site::new(|_| ());
+    run_job_beside_row_lookups(&mut site, 5);
     assert!(site.has_many_rows());
-    assert!(site.store.audited_hits().won > 100);
+    let AuditedHits { won, lost } = site.store.audited_hits();
+    assert!(won > 100 && lost > 2 * won, "{won} {lost}");
+}
+
+#[test]
+fn seldom_read_rows_do_not_cost_a_job_most_of_its_hits() {
+    let hits = run_job_beside_row_lookups(&mut Site::new(|_| ()), 1);
+    assert!(hits >= 70, "{hits}%");
+}
+
+#[test]
+fn even_a_small_cache_keeps_as_many_unread_sessions_as_memcached() {
+    let mut site = Site::new(|_| ());
+    site.store.flush(None, site.now());
+    site.write("ses", 9000, 150);
+    site.write("row", 30_000, 300);
+    site.run_job(5);
+    assert!(!site.has_many_rows());
+    assert_eq!(site.count("ses", 9000), 9000);
 }
 
 #[test]
