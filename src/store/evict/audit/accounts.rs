@@ -17,11 +17,8 @@ const TOLERATED_LOOKUPS: f64 = 0.02;
 const TOLERATED_HITS: f64 = 8.0;
 
 /// A won hit pays for this many lost ones. It may be a user who is still logged in, and sessions outrank hits.
+/// Lowering it while the store trails badly would let a job of ten seconds log most users out.
 const WON_HIT_WORTH: f64 = 32.0;
-
-/// A won hit is worth only one while the store trails the LRU cache by more than this share of the lookups. Otherwise
-/// a crawler that reads a few abandoned items could cost a job all its hits.
-const DEFICIT_MAX: f64 = 0.25;
 
 /// One audit gives a class credit for its won hits, and at most this many more. With their full worth, a class that
 /// was busy could stay abandoned for many turnovers.
@@ -74,8 +71,6 @@ impl ClassMemory {
 pub(super) struct Accounts {
     /// In hits. A credit is negative.
     debts: BySlabClass<f64>,
-    /// The lost hits less the won ones.
-    deficit: f64,
     misses: f64,
     lookups: f64,
 }
@@ -83,7 +78,6 @@ pub(super) struct Accounts {
 impl Accounts {
     pub(super) const ZERO: Self = Self {
         debts: [0.0; SLAB_CLASS_COUNT_MAX],
-        deficit: 0.0,
         misses: 0.0,
         lookups: 0.0,
     };
@@ -92,7 +86,6 @@ impl Accounts {
     pub(super) fn fade(&mut self, turnovers: f64) {
         let left = 0.5_f64.powf(turnovers / HALF_LIFE);
         self.debts.iter_mut().for_each(|debt| *debt *= left);
-        self.deficit *= left;
         self.misses *= left;
         self.lookups *= left;
     }
@@ -101,21 +94,15 @@ impl Accounts {
     pub(super) fn charge(&mut self, tally: &Tally, memory: &BySlabClass<ClassMemory>) -> Vec<u8> {
         // A ghost can stand for thousands of small items, but no more hits were lost than clients have missed.
         let lost = tally.lost.min(tally.misses) as f64;
-        self.deficit += lost - tally.won.iter().sum::<u64>() as f64;
         self.misses += tally.misses as f64;
         self.lookups += (tally.misses + tally.hits) as f64;
-        let worth = if self.deficit > DEFICIT_MAX * self.lookups {
-            1.0
-        } else {
-            WON_HIT_WORTH
-        };
         let all_overstayers: u64 = memory.iter().map(|class| class.overstayers).sum();
         let lost_per_byte = lost / all_overstayers.max(1) as f64;
 
         let mut debtors = Vec::new();
         for (class, memory) in (0_u8..).zip(memory) {
             let won = tally.won[usize::from(class)] as f64;
-            let loss = lost_per_byte * memory.overstayers as f64 - won * worth;
+            let loss = lost_per_byte * memory.overstayers as f64 - won * WON_HIT_WORTH;
             let debt = &mut self.debts[usize::from(class)];
             *debt += loss.max(-won - EXTRA_CREDIT_MAX);
             // An old debt is not enough. Sessions must not pay for the items that had their size before.

@@ -126,38 +126,21 @@ fn a_standby_takes_reported_reads_as_evidence() {
     assert!(hits >= 98, "{hits}%");
 }
 
-/// Runs the job with a lookup of a row after every fourth page. Only one in `interval` of the pages is looked up, and
-/// the others are rewritten while a client misses a key that nobody stores.
-fn run_job_beside_row_lookups(site: &mut Site, interval: usize) -> usize {
+#[test]
+fn seldom_read_rows_keep_their_memory_although_they_cost_more_hits_than_they_win() {
+    let mut site = Site::new(|_| ());
     let mut count = 0;
-    site.run_job_with(8, |store, key, now| {
+    site.run_job_with(6, |store, key, now| {
         count += 1;
         if count % 4 == 0 {
             let row = format!("row:{}", count * 7919 % ROW_COUNT);
             let _ = value(store, row.as_bytes(), now);
         }
-        let key = if count % interval == 0 {
-            key
-        } else {
-            b"absent"
-        };
         value(store, key, now).is_ok()
-    })
-}
-
-#[test]
-fn seldom_read_rows_keep_their_memory_although_they_cost_more_hits_than_they_win() {
-    let mut site = Site::new(|_| ());
-    run_job_beside_row_lookups(&mut site, 5);
+    });
     assert!(site.has_many_rows());
     let AuditedHits { won, lost } = site.store.audited_hits();
     assert!(won > 100 && lost > 2 * won, "{won} {lost}");
-}
-
-#[test]
-fn seldom_read_rows_do_not_cost_a_job_most_of_its_hits() {
-    let hits = run_job_beside_row_lookups(&mut Site::new(|_| ()), 1);
-    assert!(hits >= 70, "{hits}%");
 }
 
 #[test]
