@@ -51,6 +51,13 @@ pub(crate) struct QueueSorting {
     sort: Option<Sort>,
 }
 
+impl QueueSorting {
+    /// Has the queues sorted, however few items they hold.
+    pub(crate) fn request(&mut self) {
+        self.arrived_size = u64::MAX;
+    }
+}
+
 #[derive(Debug)]
 struct Sort {
     /// In the order of [`EVICTION_ORDER`].
@@ -155,7 +162,8 @@ impl Shard {
             return;
         }
         let header = self.items.header(handle);
-        self.sorting.arrived_size += u64::from(self.items.memory_size(handle, &header));
+        let size = self.items.memory_size(handle, &header);
+        self.sorting.arrived_size = self.sorting.arrived_size.saturating_add(size.into());
         if self.sorting.sort.is_some() {
             // The item may have been sorted as a new one already.
             self.items.move_to_queue(handle, header.queue());

@@ -457,6 +457,8 @@ impl Store {
         for slot in &self.slots {
             let mut shard = slot.lock(now);
             shard.restored_sequence = shard.items.sequence();
+            // Sorting during the load would compete with it for the locks.
+            shard.sorting.request();
         }
         let at_s = shift.end.flush_at_unix_s;
         if at_s != 0 {
