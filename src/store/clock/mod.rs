@@ -198,9 +198,8 @@ impl Items {
         let chunk = self.chunk(handle);
         let header = ItemHeader::read(chunk);
         if header.age(tick) >= HOT_AGE {
-            let value_size = header.value_size(chunk);
+            self.count_traffic(Use::Read, header.key_size(), header.value_size(chunk), now);
             self.audit_hit(handle, header.last_use(tick));
-            self.count_traffic(Use::Read, header.key_size(), value_size, now);
         }
         item::set_access(self.header_mut(handle), tick);
     }
@@ -237,7 +236,8 @@ impl Items {
                 if let Some(header) = item::linked_item(memory, handle) {
                     let last_use = header.last_use(tick);
                     let second = Tick(history.second_of(last_use, added));
-                    // An unchanged page of a memory file on disk need not be written.
+                    // Only the items from before the first tick of traffic, such as restored ones, stay unchanged. A
+                    // memory file on disk has to write all other pages.
                     if second != last_use {
                         item::set_access(memory.item_header_mut(handle), second);
                     }

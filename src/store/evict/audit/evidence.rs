@@ -206,11 +206,16 @@ impl Items {
     pub(crate) fn audit_hit(&mut self, handle: ItemHandle, last_use: Tick) {
         self.evidence_mut().tally.hits += 1;
         if self.evidence().is_overstayer(last_use) {
-            let class = self.slab_class(self.chunk_class_of(handle));
-            let evidence = self.evidence_mut();
-            evidence.tally.won[usize::from(class)] += 1;
-            evidence.totals.won += 1;
+            self.count_won_hit(handle);
         }
+    }
+
+    #[cold]
+    fn count_won_hit(&mut self, handle: ItemHandle) {
+        let class = self.slab_class(self.chunk_class_of(handle));
+        let evidence = self.evidence_mut();
+        evidence.tally.won[usize::from(class)] += 1;
+        evidence.totals.won += 1;
     }
 
     /// Moves this shard's counts to `tally`, and adds its ghosts to `ghosts`.
