@@ -713,3 +713,22 @@ fn listeners_inherit_the_protocol_unless_they_name_one() {
         [Some(BindingProtocol::Binary), Some(BindingProtocol::Ascii)]
     );
 }
+
+#[test]
+fn a_file_never_daemonizes() {
+    for line in [
+        "-m 64 -d -t 4",
+        "-vd",
+        "-m 64 --daemon",
+        r#"OPTIONS="-l 127.0.0.1 -d""#,
+    ] {
+        assert!(
+            !load_file(line, "", &[]).unwrap().config.daemonize,
+            "{line}"
+        );
+        assert!(
+            load_file(line, "-d", &[]).unwrap().config.daemonize,
+            "{line}"
+        );
+    }
+}
