@@ -1,7 +1,8 @@
 //! Atomic file replacement: write a temporary file, sync it, then rename it. Also has helpers that open a file with an
 //! exclusive lock, and that read a file up to a size limit.
 
-use std::fs::{File, OpenOptions, Permissions};
+use std::fs::{File, Metadata, OpenOptions, Permissions};
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -15,6 +16,8 @@ pub const STATE_MODE: u32 = 0o640;
 
 /// Error message for a file that another program has written.
 pub const FOREIGN: &str = "larderd has not written this file; remove it or use another name";
+
+const OTHER_OWNER: &str = "the file belongs to another user; change its owner to larderd's user";
 
 /// Reads a file. Fails if it is larger than `size_max` bytes.
 pub fn read(path: &Path, size_max: u64) -> io::Result<Vec<u8>> {
@@ -138,7 +141,7 @@ pub fn open_own(
     check_contents: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<File> {
     let file = open_locked(path, &create_options(0o600, libc::O_NOFOLLOW))?;
-    check_owner(&file)?;
+    check_owner_at(path, &file.metadata()?)?;
     check_contents(&file)?;
     hide(&file)?;
     Ok(file)
@@ -151,13 +154,36 @@ pub fn unlock(file: &File) {
 
 /// Fails unless the file is owned by this user or by root. Any other owner could modify it.
 pub fn check_owner(file: &File) -> io::Result<()> {
-    let owner = file.metadata()?.uid();
-    match owner == 0 || owner == rustix::process::geteuid().as_raw() {
-        true => Ok(()),
-        false => Err(io::Error::other(
-            "the file belongs to another user; change its owner to larderd's user",
-        )),
+    if is_own(&file.metadata()?) {
+        Ok(())
+    } else {
+        Err(io::Error::other(OTHER_OWNER))
     }
+}
+
+/// Like [`check_owner`], but also accepts the owner that this user's new files get beside `path`. Some volumes, such
+/// as Amazon EFS, show one owner for all files.
+#[doc(hidden)]
+pub fn check_owner_at(path: &Path, file: &Metadata) -> io::Result<()> {
+    let is_alike = |new: Metadata| (new.dev(), new.uid()) == (file.dev(), file.uid());
+    if is_own(file) || new_file_beside(path).is_ok_and(is_alike) {
+        Ok(())
+    } else {
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, OTHER_OWNER))
+    }
+}
+
+fn is_own(file: &Metadata) -> bool {
+    file.uid() == 0 || file.uid() == rustix::process::geteuid().as_raw()
+}
+
+/// Creates and removes a file. It must be new, or another user could have planted it.
+fn new_file_beside(path: &Path) -> io::Result<Metadata> {
+    let name = format!(".larder-{:x}", RandomState::new().hash_one(path));
+    let probe = directory(path).join(name);
+    let metadata = File::create_new(&probe)?.metadata();
+    std::fs::remove_file(&probe)?;
+    metadata
 }
 
 /// Restricts an open file to its owner, because cached data may be confidential.
@@ -258,6 +284,26 @@ mod tests {
         assert!(replace(&path, b"2", 0o644).is_err());
         assert_eq!(read(&path, 10).unwrap(), b"1");
         assert_eq!(read(&other, 10).unwrap(), b"untouched");
+    }
+
+    #[test]
+    fn the_owner_of_new_files_is_accepted_and_no_other() {
+        if !rustix::process::geteuid().is_root() {
+            return larder_test_support::tier::skip("needs root");
+        }
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::set_permissions(&directory, Permissions::from_mode(0o777)).unwrap();
+        let path = directory.path().join("snapshot");
+        let open_as = |owner| {
+            // Like a volume with a fixed owner, this changes only who owns the thread's new files.
+            let before = nix::unistd::setfsuid(nix::unistd::Uid::from_raw(owner));
+            let result = open_own(&path, |_| Ok(()));
+            nix::unistd::setfsuid(before);
+            result.map(drop).map_err(|error| error.to_string())
+        };
+        assert_eq!([50_000, 50_000].map(open_as), [Ok(()), Ok(())]);
+        assert_eq!(open_as(0), Err(OTHER_OWNER.to_owned()));
+        assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1);
     }
 
     #[test]
