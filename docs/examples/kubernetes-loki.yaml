@@ -7,12 +7,10 @@
 memcached:
   enabled: false
 
-# List each node by its name, which Loki sorts and hashes. With dns+ or dnssrv+, Loki would hash the addresses, which
-# change. With dnssrvnoa+, it would remap most keys while a pod is missing.
+# With dnssrvnoa+, Loki hashes the names of the pods, and leaves out one that is missing. With dns+ or dnssrv+, it would
+# hash their addresses, which change. It would reject a plain list of names while any of them does not resolve.
 chunksCache:
-  addresses: &larder "cache-larder-0.cache-larder.default.svc.cluster.local:11211,\
-    cache-larder-1.cache-larder.default.svc.cluster.local:11211,\
-    cache-larder-2.cache-larder.default.svc.cluster.local:11211"
+  addresses: &larder dnssrvnoa+_memcache._tcp.cache-larder.default.svc.cluster.local
 resultsCache:
   addresses: *larder
 
