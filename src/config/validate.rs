@@ -85,6 +85,12 @@ fn check_storage(config: &Config) -> Result<(), String> {
     if config.snapshot_interval_s != 0 && config.snapshot_file.is_none() {
         return Err("--snapshot-interval: needs a file, --snapshot FILE".to_owned());
     }
+    if config.listen_after_load && config.keeps_listeners() {
+        let cause = "with --keep-listeners or --keep-memory, the ports stay open during a restart";
+        return Err(format!(
+            "--listen-after-load: {cause}; remove one of the options"
+        ));
+    }
     if config.snapshot_once_s != 0 && config.snapshot_file.is_none() {
         return Err("--snapshot-once: needs a file, --snapshot FILE".to_owned());
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -21,10 +21,16 @@ pub struct SocketFile {
 impl SocketFile {
     /// Creates a non-blocking listener whose file has the permissions `mode`.
     pub fn bind(path: &Path, mode: u32, backlog: u32) -> io::Result<(Socket, Self)> {
+        let (socket, file) = Self::bind_only(path, mode)?;
+        socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
+        Ok((socket, file))
+    }
+
+    /// Like [`Self::bind`], but the socket refuses connections until it listens.
+    pub(crate) fn bind_only(path: &Path, mode: u32) -> io::Result<(Socket, Self)> {
         remove_stale(path)?;
         let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking().cloexec(), None)?;
         bind_with_mode(&socket, &SockAddr::unix(path)?, mode)?;
-        socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
         let file = Self {
             path: path.to_owned(),
             identity: identity(path)?,
@@ -79,7 +85,7 @@ pub fn change_owner(path: &Path, user: u32, group: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the socket file of a dead server. Fails if a server accepts connections there, or if it is not a socket.
+/// Removes the socket file of a dead server. Fails if a process has bound it, or if it is not a socket.
 fn remove_stale(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -89,11 +95,12 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         }
         Ok(_) => {}
     }
-    match UnixStream::connect(path) {
+    // A stream would also be refused by a server that has yet to listen. A datagram is refused only if nothing is bound.
+    match UnixDatagram::unbound()?.connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
-        // Connected, or the accept queue is full: the server is alive.
+        // The usual error is the wrong type of socket: the server is alive.
         Ok(_) | Err(_) => Err(io::ErrorKind::AddrInUse.into()),
     }
 }

@@ -57,6 +57,7 @@ pub use watchdog::Watchdog;
 use accept::connection_limit::ConnectionLimit;
 use accept::listener::Sockets;
 use accept::operator_access::OperatorAccess;
+use accept::port_file;
 use accept::shared_listeners::SharedListeners;
 use cluster::{ClusterThread, ListUpdater};
 pub(crate) use replication::Patience;
@@ -85,6 +86,8 @@ use crate::time::FIRST_UPTIME_S;
 pub struct BoundServer {
     config: Config,
     sockets: Sockets,
+    /// False until the snapshot is loaded, with `--listen-after-load`.
+    is_listening: bool,
     cluster: Option<ListUpdater>,
     replication_credentials: ReplicationCredentials,
     tls: Option<Arc<ServerTls>>,
@@ -163,6 +166,7 @@ impl Server {
         let mut starting = bound.prepare()?;
         // These steps return early only after a shutdown request, and nothing can send one yet.
         starting.load(&|| ());
+        starting.listen()?;
         starting.await_nodes(&|| ());
         starting.take_items(&|| ())?;
         starting.open()
@@ -205,13 +209,19 @@ impl Server {
     ) -> Result<BoundServer, StartError> {
         // This needs privileges, because the key may be readable only by root.
         let tls = ServerTls::load(&config, FIRST_UPTIME_S).map_err(StartError::new)?;
+        let is_listening = !config.listen_after_load || !given.is_empty();
         let sockets = if given.is_empty() {
             Sockets::bind(&config, fd_store)?
         } else {
             accept::socket_activation::into_listeners(&config, given)?
         };
-        sockets.write_port_file(&config)?;
+        if is_listening {
+            port_file::write(&config, &sockets.tcp_addresses(), &sockets.udp_addresses())?;
+        } else {
+            port_file::remove(&config)?;
+        }
         Ok(BoundServer {
+            is_listening,
             cluster: ListUpdater::new(&config)?,
             // These files may also be readable only by root.
             storage_secret: StorageSecret::load(&config)?,
@@ -393,6 +403,7 @@ impl BoundServer {
         let Self {
             mut config,
             sockets,
+            is_listening,
             mut cluster,
             replication_credentials,
             tls,
@@ -400,6 +411,9 @@ impl BoundServer {
             memory,
             storage_secret,
         } = self;
+        if !is_listening {
+            port_file::check_access(&config)?;
+        }
         let tcp_addresses = sockets.tcp_addresses();
         let udp_addresses = sockets.udp_addresses();
         let count = config.store.workers;
@@ -481,6 +495,7 @@ impl BoundServer {
         let mut starting = StartingServer {
             server,
             listeners: sockets.listeners,
+            is_listening,
             acceptor_inbox,
             worker_inboxes,
             handshaker_inboxes,

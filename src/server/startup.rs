@@ -1,9 +1,9 @@
 //! Startup: loads the snapshot, waits for the cluster's node list, starts replication, then starts the remaining
 //! threads.
 //!
-//! The clock and the maintenance thread already run during these steps, but new connections wait in the accept queue.
-//! Serving clients before the last item is loaded would be wrong: a key that a client deletes could be brought back
-//! from the file.
+//! The clock and the maintenance thread already run during these steps, but new connections wait in the accept queue,
+//! or are refused with `--listen-after-load`. Serving clients before the last item is loaded would be wrong: a key that
+//! a client deletes could be brought back from the file.
 
 use std::cell::{LazyCell, RefCell};
 use std::hash::{BuildHasher, RandomState};
@@ -13,9 +13,9 @@ use std::time::Instant;
 
 use crossbeam_channel::Receiver;
 
-use super::accept::Acceptor;
 use super::accept::listener::Listener;
 use super::accept::tls_handshake::HandshakeThread;
+use super::accept::{Acceptor, port_file};
 use super::auth::hash_thread;
 use super::auth::hash_thread::HashRequest;
 use super::cluster::ListUpdater;
@@ -23,7 +23,6 @@ use super::replication::{ReplicationCredentials, ReplicationThreads};
 use super::storage::snapshot::ProgressReporter;
 use super::threads::spawn;
 use super::worker::Worker;
-use super::worker::connection_table::BoundAddress;
 use super::worker::mailbox::Inbox;
 use super::worker::thread_context::ThreadContext;
 use super::worker::udp::UdpServer;
@@ -35,6 +34,7 @@ use crate::start_error::StartError;
 pub struct StartingServer {
     pub(super) server: Server,
     pub(super) listeners: Vec<Listener>,
+    pub(super) is_listening: bool,
     pub(super) acceptor_inbox: Inbox,
     pub(super) worker_inboxes: Vec<Inbox>,
     pub(super) handshaker_inboxes: Vec<Inbox>,
@@ -64,6 +64,23 @@ impl StartingServer {
             .storage
             .load(&server.shared, &may_continue)
             .is_continue()
+    }
+
+    /// Opens the ports that `--listen-after-load` has kept closed. This can fail, so it must precede any step that
+    /// consumes a stored file.
+    pub(crate) fn listen(&mut self) -> Result<(), StartError> {
+        if self.is_listening {
+            return Ok(());
+        }
+        let server = &self.server;
+        let config = &server.shared.start_config;
+        // A client that can connect may send datagrams too, so the old ones are discarded first.
+        let (udp, others): (Vec<_>, Vec<_>) = self.listeners.iter().partition(|it| it.is_udp());
+        for listener in udp.into_iter().chain(others) {
+            listener.listen(config.backlog)?;
+        }
+        self.is_listening = true;
+        port_file::write(config, &server.tcp_addresses, &server.udp_addresses)
     }
 
     /// Whether [`Self::load`] has taken the items from a snapshot.
@@ -126,7 +143,8 @@ impl StartingServer {
     }
 
     /// Starts the threads that serve clients.
-    pub fn open(self) -> Result<Server, StartError> {
+    pub fn open(mut self) -> Result<Server, StartError> {
+        self.listen()?;
         let mut server = self.server;
         if let Some(snapshots) = &server.storage.snapshots {
             snapshots.before_serving()?;
@@ -142,10 +160,8 @@ impl StartingServer {
             connection_table: Arc::clone(&control.connection_table),
             server: Arc::clone(&control),
         });
-        let (udp, listeners): (Vec<_>, Vec<_>) = self
-            .listeners
-            .into_iter()
-            .partition(|listener| matches!(listener.info.bound_address, BoundAddress::Udp(_)));
+        let (udp, listeners): (Vec<_>, Vec<_>) =
+            self.listeners.into_iter().partition(Listener::is_udp);
         let udp: Vec<_> = udp
             .into_iter()
             .map(|udp| (Arc::new(UdpSocket::from(udp.socket)), udp.info.dialect))

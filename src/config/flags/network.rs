@@ -159,10 +159,17 @@ pub(super) const ROWS: &[Setting] = &[
         ..switch!(keep_listeners)
     },
     Setting {
+        name: "listen-after-load",
+        help: "Refuse connections and discard datagrams until the snapshot is loaded, so that clients fail fast \
+               instead of waiting for their timeouts. The admin port and activated sockets are not affected. \
+               Cannot be combined with --keep-listeners or --keep-memory.",
+        ..switch!(listen_after_load)
+    },
+    Setting {
         name: "port-file",
         kind: SettingKind::Environment("MEMCACHED_PORT_FILENAME"),
         help: "Write the ports in use to this file at startup, one per line. For tests that use \
-               free ports.",
+               free ports. With --listen-after-load, the user of -u writes it once the ports are open.",
         ..text!("FILE", port_file)
     },
 ];

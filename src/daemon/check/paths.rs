@@ -2,10 +2,9 @@
 
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
-use nix::unistd::Uid;
 use rustix::fs::{Access, access};
 use socket2::SockAddr;
 
@@ -64,6 +63,17 @@ pub(super) fn check_after_switch(config: &Config, user: DaemonUser, report: &mut
     {
         let result = can_access(path, Access::READ_OK);
         record("the users file", path, result, user, report);
+    }
+    if config.listen_after_load
+        && let Some(path) = &config.port_file
+    {
+        record(
+            "MEMCACHED_PORT_FILENAME",
+            path,
+            can_create(path),
+            user,
+            report,
+        );
     }
     if let Some(path) = &config.snapshot_file {
         record("--snapshot", path, check_snapshot(path, user), user, report);
@@ -148,7 +158,7 @@ fn can_bind(path: &Path) -> io::Result<()> {
 fn check_snapshot(path: &Path, user: DaemonUser) -> io::Result<()> {
     can_create(path)?;
     match existing(fs::metadata(path))? {
-        Some(file) => can_open(path, &file, Access::READ_OK).and(check_owner(&file, user)),
+        Some(file) => can_open(path, &file, Access::READ_OK).and(check_owner(path, &file, user)),
         None => Ok(()),
     }
 }
@@ -157,7 +167,7 @@ fn check_snapshot(path: &Path, user: DaemonUser) -> io::Result<()> {
 fn check_memory_file(path: &Path, user: DaemonUser) -> io::Result<()> {
     let read_write = Access::READ_OK | Access::WRITE_OK;
     match existing(fs::symlink_metadata(path))? {
-        Some(file) => can_open(path, &file, read_write).and(check_owner(&file, user)),
+        Some(file) => can_open(path, &file, read_write).and(check_owner(path, &file, user)),
         None => can_create(path),
     }
 }
@@ -230,12 +240,9 @@ fn can_access(path: &Path, rights: Access) -> io::Result<()> {
     Ok(access(path, rights)?)
 }
 
-/// Applies the rule of [`atomic_file::check_owner`] to a file that is not open.
-fn check_owner(file: &Metadata, user: DaemonUser) -> io::Result<()> {
-    let owner = Uid::from_raw(file.uid());
-    if user == DaemonUser::Unknown || owner.is_root() || owner == Uid::effective() {
+fn check_owner(path: &Path, file: &Metadata, user: DaemonUser) -> io::Result<()> {
+    if user == DaemonUser::Unknown {
         return Ok(());
     }
-    let text = "the file belongs to another user; change its owner to larderd's user";
-    Err(io::Error::new(ErrorKind::PermissionDenied, text))
+    atomic_file::check_owner_at(path, file)
 }

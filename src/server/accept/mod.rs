@@ -11,14 +11,17 @@
 //! Start reading at `Acceptor::run`. `listener.rs` binds the sockets, unless `socket_activation.rs` gets them from
 //! systemd, and `shared_listeners.rs` lends them to the workers. `new_client.rs` accepts one connection.
 //! `connection_limit.rs` enforces `-c`, and `operator_access.rs` lets operators and peers in above that limit. TLS
-//! connections pass through `tls_handshake.rs` on their way to a worker.
+//! connections pass through `tls_handshake.rs` on their way to a worker. `startup_queue.rs` keeps the connections that
+//! were queued during startup in order.
 
 pub(super) mod connection_limit;
 pub(super) mod listener;
 pub(super) mod new_client;
 pub(super) mod operator_access;
+pub(super) mod port_file;
 pub(super) mod shared_listeners;
 pub(super) mod socket_activation;
+mod startup_queue;
 pub(super) mod tls_handshake;
 
 use std::fs::File;
@@ -59,14 +62,6 @@ pub(super) struct Acceptor {
     operators: OperatorAccess,
 }
 
-/// What to do with a connection that its client closed while it was still in the accept queue.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Abandoned {
-    /// Execute the requests that the client sent before it closed the connection.
-    Serve,
-    Discard,
-}
-
 /// Why accepting stopped.
 enum Halt {
     /// The accept queue is empty.
@@ -101,7 +96,7 @@ impl Acceptor {
             inbox,
             shared,
             server,
-            ready: vec![false; listeners.len()],
+            ready: vec![true; listeners.len()],
             listeners: listeners.into(),
             spare: spare().ok(),
             warnings: LogLimit::default(),
@@ -111,7 +106,8 @@ impl Acceptor {
     /// Accepts connections until the stop message arrives, then closes the listeners.
     pub(super) fn run(mut self) {
         let mut events = Events::with_capacity(1);
-        let mut poll_timeout = self.accept_backlog();
+        self.serve_startup_queue();
+        let mut poll_timeout = Some(Duration::ZERO);
         while self.inbox.messages.is_empty() {
             // Without the spare descriptor, a worker could give the last free one to a client.
             if self.spare.is_some() {
@@ -126,7 +122,7 @@ impl Acceptor {
             if self.server.listeners.take_deferred() {
                 self.ready.fill(true);
             }
-            poll_timeout = self.accept_all(Abandoned::Serve);
+            poll_timeout = self.accept_all();
             let now_s = self.shared.clock.now().uptime_s;
             self.operators.close_idle(&self.server, now_s);
             if self.operators.has_clients() {
@@ -140,26 +136,14 @@ impl Acceptor {
         }
     }
 
-    /// With replication, drops the queued connections that clients abandoned during startup. Those clients have failed
-    /// over to another node, so their old requests would overwrite newer values. Returns the timeout of the first poll.
-    fn accept_backlog(&mut self) -> Option<Duration> {
-        self.shared.replication()?;
-
-        self.ready.fill(true);
-        for _ in 0..=self.shared.start_config.backlog as usize / ACCEPT_COUNT_MAX {
-            self.accept_all(Abandoned::Discard);
-        }
-        Some(Duration::ZERO)
-    }
-
     /// Accepts from all ready listeners. Returns the timeout of the next poll.
-    fn accept_all(&mut self, abandoned: Abandoned) -> Option<Duration> {
+    fn accept_all(&mut self) -> Option<Duration> {
         let mut poll_timeout = None;
         for index in 0..self.listeners.len() {
             if !self.ready[index] {
                 continue;
             }
-            match self.accept_some(index, abandoned) {
+            match self.accept_some(index) {
                 Halt::Empty => self.ready[index] = false,
                 Halt::BatchLimit => poll_timeout = Some(Duration::ZERO),
                 Halt::Full => return None,
@@ -170,7 +154,7 @@ impl Acceptor {
         poll_timeout
     }
 
-    fn accept_some(&mut self, index: usize, abandoned: Abandoned) -> Halt {
+    fn accept_some(&mut self, index: usize) -> Halt {
         let server = Arc::clone(&self.server);
         let limit = &server.connection_limit;
         let listeners = Arc::clone(&self.listeners);
@@ -196,7 +180,6 @@ impl Acceptor {
                 }
             }
             match listener.accept() {
-                Ok(client) if abandoned == Abandoned::Discard && client.is_closed() => {}
                 Ok(client) => {
                     limit.resume();
                     // Another connection may have closed in the meantime.

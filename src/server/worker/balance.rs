@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use super::Worker;
 use super::census::Condition;
+use super::connection::Scheduling;
 use super::mailbox::{Mailbox, ThreadExited, WorkerMessage};
 
 /// Connections per second above which a worker keeps those that it accepts. Handing over this many takes about 0.1 % of
@@ -125,22 +126,32 @@ impl Worker {
     /// Gives a connection its final worker, if its assignment is provisional and it is long-lived or busy.
     #[inline(never)]
     pub(super) fn rebalance(&mut self, key: usize) {
-        let connection = &mut self.connections[key];
+        let connection = &self.connections[key];
         let info = &connection.info;
         let age_s = self.now.uptime_s.saturating_sub(info.accepted.now_s);
         let is_due =
             age_s >= PROVISIONAL_AGE_MAX_S || info.requests.get() >= PROVISIONAL_REQUESTS_MAX;
-        if !is_due || !connection.is_provisional() || !connection.can_move() {
+        if !is_due || !connection.is_provisional() {
             return;
         }
         let server = Arc::clone(&self.thread.server);
         // Shutdown withdraws the listeners before it stops any worker. While they are held, the receiving worker
         // therefore still reads its mailbox.
-        let Some(_listeners) = server.listeners.get() else {
+        if let Some(_listeners) = server.listeners.get() {
+            self.move_to_final_worker(key);
+        }
+    }
+
+    /// Does nothing if the connection has its final worker, or cannot move now. The other workers must be running.
+    pub(super) fn move_to_final_worker(&mut self, key: usize) {
+        let connection = &mut self.connections[key];
+        let is_closing = connection.registration.scheduling == Scheduling::Closing;
+        if is_closing || !connection.is_provisional() || !connection.can_move() {
             return;
-        };
+        }
+        let server = Arc::clone(&self.thread.server);
         let worker = add_to_least_loaded(&server.workers, self.thread.index);
-        info.accepted.assignment.finalize(worker);
+        connection.info.accepted.assignment.finalize(worker);
         self.census.update(connection);
         if worker == self.thread.index {
             return;

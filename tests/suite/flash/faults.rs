@@ -71,12 +71,20 @@ pub(crate) fn start_with_fault(file: &Path, fault: &str, flags: &[&str]) -> Opti
     start_traced(&options, flags)
 }
 
-/// Starts a server with these options of strace. `None` if strace is not permitted.
-pub(crate) fn start_traced(options: &str, flags: &[&str]) -> Option<Server> {
+/// Reports the test as skipped if strace is not permitted.
+pub(crate) fn may_trace() -> bool {
     let mut probe = Command::new("strace");
     probe.args(["-qq", "-o", "/dev/null", "true"]);
-    if !probe.status().is_ok_and(|status| status.success()) {
+    let is_permitted = probe.status().is_ok_and(|status| status.success());
+    if !is_permitted {
         skip("strace is not permitted");
+    }
+    is_permitted
+}
+
+/// Starts a server with these options of strace. `None` if strace is not permitted.
+pub(crate) fn start_traced(options: &str, flags: &[&str]) -> Option<Server> {
+    if !may_trace() {
         return None;
     }
     let script = format!("set -- strace -D -f -qq -o /dev/null {options} \"$@\"");

@@ -88,3 +88,12 @@ fn a_release_without_a_volume_has_no_trace_of_one() {
         "{plain}"
     );
 }
+
+#[test]
+fn a_pod_with_a_volume_refuses_clients_while_it_loads() {
+    needs!("helm");
+    let refuses = |values: &[&str]| manifests(values).contains("LARDER_LISTEN_AFTER_LOAD");
+    assert!(refuses(&[VOLUME]));
+    assert!(!refuses(&[]));
+    assert!(!refuses(&[VOLUME, "extraArgs={--keep-listeners}"]));
+}

@@ -1,5 +1,6 @@
 //! Snapshots: writing, restoring, errors, and commands that request them.
 
+mod loading;
 mod once;
 mod preserved;
 

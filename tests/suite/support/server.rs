@@ -27,6 +27,7 @@ use super::{Authority, Client, Supervisor};
 /// What the start of a server waits for.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Until {
+    Spawned,
     /// The listeners are bound. The daemon may not have read its files yet.
     Listening,
     Ready,
@@ -120,6 +121,12 @@ impl Server {
         )
     }
 
+    /// [`Self::start_unready_through`], but returns at once, and so does not know the port.
+    #[track_caller]
+    pub(crate) fn spawn_through(command: Command, flags: &[&str]) -> Self {
+        Self::spawn(prepare(command), flags, &[], false, Until::Spawned)
+    }
+
     /// [`Self::start_bare_with`] with inherited files and sockets, as from systemd.
     #[track_caller]
     pub(crate) fn start_given(
@@ -208,6 +215,9 @@ os.execv(sys.argv[1], sys.argv[1:])
             port: 0,
             supervisor,
         };
+        if until == Until::Spawned {
+            return server;
+        }
         let has_started = wait_until(|| {
             let is_ready = server.supervisor.as_ref().map(Supervisor::take_readiness);
             // The file may exist before it has the ports.

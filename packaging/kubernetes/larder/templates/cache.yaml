@@ -257,6 +257,11 @@ spec:
                   apiVersion: v1
                   fieldPath: metadata.name
             {{- end }}
+            {{- if and $persistence.size (not (regexMatch "keep[-_]" (join " " .Values.extraArgs))) }}
+            # An older image ignores this variable, whereas it would refuse the option.
+            - name: LARDER_LISTEN_AFTER_LOAD
+              value: "yes"
+            {{- end }}
             # For `larder` in the pod: other folders are read-only.
             - name: TMPDIR
               value: /var/lib/larder

@@ -1,0 +1,254 @@
+//! Clients of a node that is loading its snapshot: they wait in order, or `--listen-after-load` refuses them.
+
+use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use super::{Setup, stop};
+use crate::flash::faults::may_trace;
+use crate::support::process::{is_root, test_timeout, wait_until};
+use crate::support::server::{free_port, larderd, run};
+use crate::support::third_party::{self, needs, python};
+use crate::support::tier::skip;
+use crate::support::{Authority, Client, Server, path_text};
+
+const LATE: &str = "--listen-after-load";
+
+/// A node with a snapshot of one item, and an address that it keeps across restarts.
+struct Node {
+    setup: Setup,
+    address: SocketAddr,
+    listen: String,
+}
+
+impl Node {
+    /// `None` if the load cannot be paused here.
+    fn new() -> Option<Self> {
+        if !may_trace() {
+            return None;
+        }
+        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+        let node = Self {
+            setup: Setup::new(),
+            address,
+            listen: format!("--listen={address}"),
+        };
+        let server = Server::start_bare(&node.flags(&[]));
+        let mut client = node.connect();
+        client.ask("ms saved 1\r\nv\r\n", "HD\r\n");
+        // The server closes the connection first, which leaves its port in TIME_WAIT.
+        stop(server, Signal::TERM);
+        Some(node)
+    }
+
+    fn flags<'f>(&'f self, flags: &[&'f str]) -> Vec<&'f str> {
+        let own = [&self.listen, "--snapshot-once=1h", "-t4"];
+        self.setup.flags(&[&own, flags].concat())
+    }
+
+    /// Starts the node, and pauses it as it begins to read its snapshot. `Signal::CONT` resumes it.
+    fn begin_load(&self, flags: &[&str]) -> Server {
+        let mut strace = Command::new("strace");
+        strace.args([
+            "-D",
+            "-qq",
+            "-e",
+            "trace=fadvise64",
+            "-e",
+            "inject=fadvise64:signal=STOP:when=1",
+        ]);
+        strace.arg(larderd());
+        let server = Server::spawn_through(strace, &self.flags(flags));
+        assert!(
+            wait_until(|| server.log().contains("stopped by SIGSTOP")),
+            "{}",
+            server.log()
+        );
+        server
+    }
+
+    fn connect(&self) -> Client {
+        Client::tcp(self.address)
+    }
+
+    fn send(&self, request: impl AsRef<[u8]>) -> Client {
+        let mut client = self.connect();
+        client.send(request);
+        client
+    }
+}
+
+fn resume_until_listening(server: &Server) {
+    let port_file = server.folder().join("ports");
+    assert!(!port_file.exists());
+    server.signal(Signal::CONT);
+    assert!(wait_until(|| port_file.exists()), "{}", server.log());
+}
+
+/// A write behind so many requests that a worker would serve other connections first.
+fn late_write(key: &str) -> String {
+    "ms filler 1 q\r\nv\r\n".repeat(2000) + &format!("ms {key} 3 q\r\nold\r\n")
+}
+
+#[test]
+fn an_abandoned_write_does_not_undo_a_later_delete() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&["-s", "FOLDER/socket"]);
+    let mut pooled = node.send("mn\r\n");
+    drop(node.send(late_write("tcp")));
+    Client::unix(&server.socket()).send(late_write("unix"));
+    let mut retry = node.send("md tcp\r\nmd unix\r\n");
+    let _leaked = node.send(late_write("open"));
+    server.signal(Signal::CONT);
+
+    pooled.expect("MN\r\n");
+    pooled.ask("md open\r\n", "HD\r\n");
+    retry.expect("HD\r\nHD\r\n");
+    retry.ask("mg tcp\r\nmg unix\r\nmg open\r\n", "EN\r\nEN\r\nEN\r\n");
+}
+
+#[test]
+fn more_abandoned_connections_than_the_limit_are_executed_in_order() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&["-c", "40"]);
+    let mut expected = "v".to_owned();
+    for number in 100..220 {
+        drop(node.send(format!("append saved 0 0 3\r\n{number}\r\n")));
+        expected += &number.to_string();
+    }
+    let mut last = node.send("mg saved v\r\n");
+    server.signal(Signal::CONT);
+    last.expect(format!("VA 361\r\n{expected}\r\n"));
+}
+
+#[test]
+fn unfinished_clients_do_not_block_the_queue_and_continue_later() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let authority = Authority::new();
+    let tls_address = format!("127.0.0.1:{}", free_port());
+    let node = Node {
+        listen: format!("--listen=notls:{},{tls_address}", node.address),
+        ..node
+    };
+    let server = node.begin_load(&["-Z", "-o", &authority.words()]);
+    let _handshake = TcpStream::connect(&tls_address).expect("an open port");
+    let mut silent = node.connect();
+    let mut within_line = node.send("mg sav");
+    let mut within_value = node.send("ms large 100000\r\nv");
+    let mut complete = node.send("mg saved\r\n");
+    server.signal(Signal::CONT);
+
+    complete.expect("HD\r\n");
+    silent.ask("mn\r\n", "MN\r\n");
+    within_line.ask("ed\r\n", "HD\r\n");
+    within_value.ask("v".repeat(99_999) + "\r\n", "HD\r\n");
+}
+
+#[test]
+fn with_the_switch_connections_are_refused_and_datagrams_discarded() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let port = node.address.port().to_string();
+    let server = node.begin_load(&[LATE, "-s", "FOLDER/socket", "-U", &port]);
+    assert!(TcpStream::connect(node.address).is_err());
+    assert!(UnixStream::connect(server.socket()).is_err());
+    let udp = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+    udp.set_read_timeout(Some(test_timeout()))
+        .expect("a timeout");
+    let send = |request: &str| {
+        let datagram = format!("\0\x01\0\0\0\x01\0\0{request}\r\n");
+        udp.send_to(datagram.as_bytes(), node.address)
+            .expect("a datagram");
+    };
+    send("delete saved");
+
+    let second = run(&["-uroot", "-s", path_text(&server.socket())], &[]);
+    assert_eq!(second.code, Some(69), "{}", second.stderr);
+
+    resume_until_listening(&server);
+    send("get saved");
+    let mut reply = [0; 100];
+    udp.recv(&mut reply).expect("a reply");
+    assert!(reply[8..].starts_with(b"VALUE saved"));
+    node.connect().ask("mg saved\r\n", "HD\r\n");
+    Client::unix(&server.socket()).ask("mg saved\r\n", "HD\r\n");
+}
+
+#[test]
+fn a_rival_that_takes_the_port_during_the_load_leaves_the_snapshot_usable() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let mut server = node.begin_load(&[LATE]);
+    let rival = TcpListener::bind(node.address).expect("a port that is only bound");
+    server.signal(Signal::CONT);
+    assert_eq!(server.await_exit().code(), Some(69), "{}", server.log());
+    assert!(!server.folder().join("ports").exists());
+    drop(rival);
+    let _server = Server::start_bare(&node.flags(&[LATE]));
+    node.connect().ask("mg saved\r\n", "HD\r\n");
+}
+
+#[test]
+fn php_and_pylibmc_fail_over_from_a_loading_node() {
+    needs!("strace", "PHP client", "Python clients");
+    const PYTHON: &str = "import contextlib, pylibmc, sys
+cache = pylibmc.Client([f'127.0.0.1:{port}' for port in sys.argv[1:]], behaviors={'ketama': True, 'remove_failed': 1})
+for number in [*range(50)] * 2:
+    with contextlib.suppress(pylibmc.Error):
+        cache.set(f'python{number}', 'v')";
+    const PHP: &str = "$cache = new Memcached();
+$cache->setOption(Memcached::OPT_LIBKETAMA_COMPATIBLE, true);
+$cache->setOption(Memcached::OPT_REMOVE_FAILED_SERVERS, true);
+$cache->setOption(Memcached::OPT_SERVER_FAILURE_LIMIT, 1);
+foreach (array_slice($argv, 1) as $port) $cache->addServer('127.0.0.1', (int) $port);
+for ($number = 0; $number < 100; $number++) $cache->set('php' . $number % 50, 'v');";
+    let Some(node) = Node::new() else { return };
+    let _loading = node.begin_load(&[LATE]);
+    let other = Server::start(&[]);
+    let ports = [node.address, other.address()].map(|address| address.port().to_string());
+    for client in [
+        python().args(["-c", PYTHON]),
+        Command::new("php").args(["-r", PHP]),
+    ] {
+        let (code, output) = third_party::run(client.args(&ports), "");
+        assert_eq!(code, Some(0), "{output}");
+    }
+    assert_eq!(other.connect().stat("curr_items"), 100);
+}
+
+#[test]
+fn with_the_switch_the_port_file_is_written_by_the_daemons_user() {
+    if !is_root() {
+        return skip("needs root");
+    }
+    let server = Server::start_after("chmod 1777 .; echo stale > ports", &[LATE, "-u", "nobody"]);
+    server.connect().ask("mn\r\n", "MN\r\n");
+
+    std::fs::set_permissions(server.folder(), PermissionsExt::from_mode(0o755))
+        .expect("a new mode");
+    let file = server.folder().join("other");
+    let refused = run(
+        &[LATE, "-unobody", "-p-1"],
+        &[("MEMCACHED_PORT_FILENAME", path_text(&file))],
+    );
+    assert!(
+        refused.stderr.contains("needs write access"),
+        "{}",
+        refused.stderr
+    );
+}
+
+#[test]
+fn the_switch_is_refused_beside_kept_listeners() {
+    for option in ["--keep-listeners", "--keep-memory"] {
+        let refused = run(&[LATE, option], &[]);
+        assert_eq!(refused.code, Some(64));
+        assert!(refused.stderr.contains(option), "{}", refused.stderr);
+    }
+}
