@@ -12,7 +12,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Replication;
-use super::dirty::{Change, DirtySet, Overflow, Stripe};
+use super::dirty::{Change, DirtySet, Findable, Overflow, Stripe};
 use super::items::Items;
 use super::policy::Safeguard;
 use super::routing::{Role, overlap};
@@ -104,7 +104,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let ttl_s = || items.ttl_s(key).map_or(0, seconds);
         let is_findable = || change == Change::Stored && ttl_s() > SHORT_LIFE_S;
         let may_use_reserve = || match set.unrecorded() {
-            Some(overflow) if is_primary => overflow.findable_until_s > 0 && !is_findable(),
+            Some(overflow) if is_primary => overflow.findable != Findable::Never && !is_findable(),
             _ => old_ttl_s.is_some_and(|old| ttl_s() < seconds(old)),
         };
         let has_room = set.has_room(key, change) && !(must_yield && change == Change::Stored);
@@ -120,8 +120,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             let is_write = is_primary && change == Change::Stored;
             let ttl_s = if is_write { ttl_s() } else { 0 };
             set.limit_findable(match ttl_s {
-                ..=SHORT_LIFE_S => 0,
-                _ => expires_at_s(ttl_s, items),
+                ..=SHORT_LIFE_S => Findable::Never,
+                _ => Findable::Until(expires_at_s(ttl_s, items)),
             });
         }
         result
@@ -162,7 +162,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if !set.needs_scan() && self.policy.has(Safeguard::Scan) {
             set.add_overflow(Overflow {
                 serial: items.serial(),
-                findable_until_s: u32::MAX,
+                findable: Findable::Until(u32::MAX),
             });
             count(&self.counters.overflows, 1);
         }

@@ -5,6 +5,7 @@
 //!
 //! * `primary.rs` and `replica.rs`: the rules of the two ends. Start reading there.
 //! * `outbox.rs`: builds batches from the dirty set and from a scan, and handles their acknowledgement.
+//! * `catch_up.rs`: what the primary still owes after an overflow.
 //! * `rotation.rs`: the order in which dirty keys get their turn.
 //! * `queue.rs`: the keys that wait for a batch without being dirty.
 //! * `requests.rs`: the items that the replica node has asked for.
@@ -15,6 +16,7 @@
 //!
 //! This file has what both ends do with the entries and flushes that they receive.
 
+mod catch_up;
 mod deadlines;
 pub(super) mod flushes;
 mod history;
@@ -34,7 +36,7 @@ use larder_base::limits::KEY_SIZE_MAX;
 use twox_hash::XxHash64;
 
 use super::Replication;
-use super::dirty::{Change, DirtySet, Overflow, is_inferred, stripe_of};
+use super::dirty::{Change, DirtySet, Findable, Overflow, is_inferred, stripe_of};
 use super::items::{Items, Stamp, Value};
 use super::limits::QueueLimit;
 use super::message::{Batch, ChangeEvidence, Flush, LinkName};
@@ -110,8 +112,9 @@ impl<C: Clone + Default + Eq> Context<'_, C> {
     fn is_findable(&self, overflow: Overflow) -> bool {
         let has_evicted = self.has(Safeguard::CatchUpNeedsNoEviction)
             && self.items.has_evicted_above(overflow.serial);
+        let needed_s = self.items.now().as_secs() + EXPIRY_MARGIN_S;
         !has_evicted
-            && self.items.now().as_secs() + EXPIRY_MARGIN_S < overflow.findable_until_s.into()
+            && matches!(overflow.findable, Findable::Until(second) if needed_s < second.into())
     }
 
     fn queue_limit(&self) -> QueueLimit {

@@ -1,13 +1,10 @@
 //! The primary's end of a link. It drives the exchange, and decides on the [`Phase`].
-//!
-//! An overflow of the dirty set is followed by a *catch-up*: the link keeps streaming, and a scan sends the items that
-//! were written since the overflow. That is enough only if each unrecorded change still has its item when the last one
-//! has been read. Otherwise a resync sends all items, and its sweep removes the other replicas.
 
 use std::time::Duration;
 
 use larder_base::util::owned_key::Key;
 
+use super::catch_up::{CatchUp, Event};
 use super::deadlines;
 use super::flushes::Flushes;
 use super::outage::Outage;
@@ -16,7 +13,7 @@ use super::queue::KeyQueue;
 use super::requests::Requests;
 use super::{Context, Verdict};
 use crate::replication::Pace;
-use crate::replication::dirty::{DirtySet, Stripes};
+use crate::replication::dirty::{DirtySet, Findable, Stripes};
 use crate::replication::items::{Cause, DelayedFlush, Mark, Value};
 use crate::replication::limits::QueueLimit;
 use crate::replication::message::{
@@ -134,8 +131,7 @@ pub(crate) struct Primary<C> {
     /// Keys that clients have read. A full queue drops further ones.
     reads: KeyQueue,
     requests: Requests,
-    /// A catch-up has taken the place of a resync, and the changes have not all been sent since.
-    has_skipped_resync: bool,
+    catch_up: CatchUp,
     /// The number of items that recoveries have stored.
     pub(crate) recovered_count: u64,
 }
@@ -180,7 +176,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             refill_at: Duration::ZERO,
             reads: KeyQueue::default(),
             requests: Requests::default(),
-            has_skipped_resync: false,
+            catch_up: CatchUp::Idle,
             recovered_count: 0,
         }
     }
@@ -361,7 +357,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
         });
         // Both nodes take their lag from this. Until the reply to the last changes of a catch-up, the peer can ask for
         // more items.
-        builder.batch.is_drained &= !self.has_skipped_resync && self.requests.has_offered_owed();
+        builder.batch.is_drained &=
+            !self.catch_up.awaits_requests() && self.requests.has_offered_owed();
         for Entry { key, content } in &mut builder.batch.entries {
             if let Content::Change(source @ ChangeEvidence::Write, _) = content
                 && self.precedes_failover(key, cx)
@@ -405,7 +402,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 } else if may_begin {
                     session.was_peer_drained = false;
                     self.outbox.begin_catch_up(cx);
-                    self.has_skipped_resync = true;
+                    self.catch_up.advance(Event::ScanBegan);
                 }
             }
             Phase::Streaming => {
@@ -421,7 +418,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 session.was_peer_drained = false;
                 self.holdings = Holdings::Complete;
                 self.needs_resync = false;
-                self.has_skipped_resync = false;
+                self.catch_up.advance(Event::ResyncBegan);
                 self.refills.clear();
                 self.requests = Requests::default();
                 self.outbox.begin_scan(Vec::new(), cx);
@@ -603,7 +600,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
         }
         // The peer's changes may have removed unrecorded items.
         if has_peer_changes && cx.has(Safeguard::CatchUpNeedsQuietPeer) {
-            cx.for_each_set(|set| set.limit_findable(0));
+            cx.for_each_set(|set| set.limit_findable(Findable::Never));
         }
         self.take_requests(turn, std::mem::take(&mut batch.hints), cx);
 
@@ -622,6 +619,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 cx.for_each_set(DirtySet::abort_scan);
             }
             self.outbox.finish_scan(cx);
+            self.catch_up.advance(Event::ScanEnded);
         }
         match session.phase {
             Phase::Recovery if batch.ends_scan => {
@@ -654,13 +652,18 @@ impl<C: Clone + Default + Eq> Primary<C> {
         let is_touch = |entry: &&Entry| matches!(entry.content, Content::Touch(_));
         let mut touches = turn.batch.entries.iter().filter(is_touch);
         for key in keys.into_iter().filter(|key| cx.carries(key)) {
-            let is_owed = self.has_skipped_resync
+            let is_owed = self.catch_up.awaits_requests()
                 && touches.any(|entry| *entry.key == *key)
                 && !cx.with_key(&key, |set| is_changed(set, &key, cx));
             let is_queued = self.requests.push(key, is_owed, cx.queue_limit());
             self.needs_resync |= is_owed && !is_queued;
         }
-        self.has_skipped_resync &= !(turn.batch.has_all_changes && turn.batch.ends_scan);
+        if turn.batch.has_all_changes && turn.batch.ends_scan {
+            self.catch_up.advance(Event::ChangesDelivered);
+        }
+        if !self.requests.has_owed() {
+            self.catch_up.advance(Event::OwedDelivered);
+        }
     }
 
     fn follow_backlog(&mut self, turn: &Turn, reply: &Batch, cx: &Context<'_, C>) {
