@@ -17,6 +17,8 @@ pub(super) enum CatchUp {
     /// The peer has all changes, but not all items that it has asked for. Its further requests are not owed, because a
     /// smaller peer never stops asking.
     SendingOwed,
+    /// Only a resync can bring the peer up to date. Any state can lead here.
+    NeedsResync,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +30,8 @@ pub(super) enum Event {
     ChangesDelivered,
     /// No owed request is left in the queue.
     OwedDelivered,
+    /// The peer lacks something that neither a queue nor a catch-up will send.
+    LostTrack,
     ResyncBegan,
 }
 
@@ -35,11 +39,21 @@ impl CatchUp {
     pub(super) const fn advance(&mut self, event: Event) {
         *self = match (*self, event) {
             (_, Event::ResyncBegan) | (Self::SendingOwed, Event::OwedDelivered) => Self::Idle,
+            (Self::NeedsResync, _) | (_, Event::LostTrack) => Self::NeedsResync,
             (_, Event::ScanBegan) => Self::Scanning,
             (Self::Scanning, Event::ScanEnded) => Self::AwaitingRequests,
             (Self::AwaitingRequests, Event::ChangesDelivered) => Self::SendingOwed,
             (unchanged, _) => unchanged,
         };
+    }
+
+    pub(super) const fn is_complete(self) -> bool {
+        matches!(self, Self::Idle)
+    }
+
+    pub(super) const fn is_complete_after(mut self, event: Event) -> bool {
+        self.advance(event);
+        self.is_complete()
     }
 
     /// Whether the peer's next reply can add to what is owed.
@@ -50,19 +64,20 @@ impl CatchUp {
 
 #[cfg(test)]
 mod tests {
-    use super::CatchUp::{AwaitingRequests as Awaiting, Idle, Scanning, SendingOwed};
+    use super::CatchUp::{AwaitingRequests as Awaiting, Idle, NeedsResync, Scanning, SendingOwed};
     use super::Event;
 
     #[test]
     fn each_event_in_each_state() {
-        let states = [Idle, Scanning, Awaiting, SendingOwed];
+        let states = [Idle, Scanning, Awaiting, SendingOwed, NeedsResync];
         #[rustfmt::skip]
         let table = [
-            (Event::ScanBegan,        [Scanning, Scanning, Scanning,    Scanning]),
-            (Event::ScanEnded,        [Idle,     Awaiting, Awaiting,    SendingOwed]),
-            (Event::ChangesDelivered, [Idle,     Scanning, SendingOwed, SendingOwed]),
-            (Event::OwedDelivered,    [Idle,     Scanning, Awaiting,    Idle]),
-            (Event::ResyncBegan,      [Idle; 4]),
+            (Event::ScanBegan,        [Scanning, Scanning, Scanning,    Scanning,    NeedsResync]),
+            (Event::ScanEnded,        [Idle,     Awaiting, Awaiting,    SendingOwed, NeedsResync]),
+            (Event::ChangesDelivered, [Idle,     Scanning, SendingOwed, SendingOwed, NeedsResync]),
+            (Event::OwedDelivered,    [Idle,     Scanning, Awaiting,    Idle,        NeedsResync]),
+            (Event::LostTrack,        [NeedsResync; 5]),
+            (Event::ResyncBegan,      [Idle; 5]),
         ];
         for (event, expected) in table {
             let next = states.map(|mut state| {

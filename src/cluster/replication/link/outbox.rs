@@ -102,8 +102,6 @@ pub(crate) struct Outbox<C> {
     rotation: Rotation,
     /// The last batch that the peer has acknowledged left nothing to send.
     was_drained: bool,
-    /// The last acknowledged batch was part of a catch-up. Only a later one tells the peer that it has everything.
-    was_catching_up: bool,
     /// The catch-ups since the last one that left no overflow.
     catch_up_count: u32,
 }
@@ -143,7 +141,6 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             offered: None,
             rotation: Rotation::START,
             was_drained: false,
-            was_catching_up: false,
             catch_up_count: 0,
         }
     }
@@ -158,7 +155,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
     /// the outbox need not ever be empty.
     pub(super) fn has_caught_up(&self, stripes: &Stripes, link: LinkId) -> bool {
         self.was_drained && !stripes.any_set(link, DirtySet::needs_scan)
-            || self.is_empty(stripes, link) && !self.was_catching_up
+            || self.is_empty(stripes, link)
     }
 
     pub(crate) fn begin_shutdown(&mut self) {
@@ -358,7 +355,6 @@ impl<C: Clone + Default + Eq> Outbox<C> {
             count(&cx.node.counters.scanned, offered.scanned_count);
         }
         self.was_drained = offered.is_drained;
-        self.was_catching_up = self.is_catching_up();
         let confirm = |(index, key): (usize, Key)| {
             let change = cx.node.stripes.lock(index).set(cx.link).confirm(&key)?;
             Some((key, change))

@@ -124,7 +124,6 @@ pub(crate) struct Primary<C> {
     outage: Outage,
     /// When the peer's last batch was applied.
     pub(crate) applied_at: Option<Duration>,
-    needs_resync: bool,
     /// Prefixes that were flushed on the replica node only, and the earliest time to send their keys again.
     refills: Vec<Vec<u8>>,
     refill_at: Duration,
@@ -171,7 +170,6 @@ impl<C: Clone + Default + Eq> Primary<C> {
             backlog: Backlog::None,
             outage: Outage::default(),
             applied_at: None,
-            needs_resync: false,
             refills: Vec::new(),
             refill_at: Duration::ZERO,
             reads: KeyQueue::default(),
@@ -249,8 +247,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
 
     pub(crate) fn is_streaming(&self) -> bool {
         let phase = self.session.as_ref().map(|session| session.phase);
-        let is_catching_up = self.outbox.is_catching_up() || self.requests.has_owed();
-        phase == Some(Phase::Streaming) && !self.needs_resync && !is_catching_up
+        phase == Some(Phase::Streaming) && self.catch_up.is_complete()
     }
 
     pub(crate) fn begin_shutdown(&mut self) {
@@ -281,7 +278,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
     pub(crate) fn note_flush(&mut self, prefix: &[u8], unix_ms: u64, cx: &Context<'_, C>) {
         let count_max = cx.node.limits.flush_count;
         // If the flush cannot be queued, a resync sweeps the replicas of the flushed items.
-        self.needs_resync |= !self.outbox.flushes.push(prefix, true, unix_ms, count_max);
+        if !self.outbox.flushes.push(prefix, true, unix_ms, count_max) {
+            self.catch_up.advance(Event::LostTrack);
+        }
     }
 
     /// Must be called every few milliseconds for [`Safeguard::PairOrders`].
@@ -357,8 +356,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
         });
         // Both nodes take their lag from this. Until the reply to the last changes of a catch-up, the peer can ask for
         // more items.
-        builder.batch.is_drained &=
-            !self.catch_up.awaits_requests() && self.requests.has_offered_owed();
+        builder.batch.is_drained &= self.requests.has_offered_owed()
+            && self.catch_up.is_complete_after(Event::OwedDelivered);
         for Entry { key, content } in &mut builder.batch.entries {
             if let Content::Change(source @ ChangeEvidence::Write, _) = content
                 && self.precedes_failover(key, cx)
@@ -390,13 +389,15 @@ impl<C: Clone + Default + Eq> Primary<C> {
         let Some(session) = &mut self.session else {
             return;
         };
+        let needs_resync = self.catch_up == CatchUp::NeedsResync;
         match session.phase {
-            Phase::Streaming if self.needs_resync || cx.overflow().is_some() => {
+            Phase::Streaming if needs_resync || cx.overflow().is_some() => {
                 let may_begin = self.outbox.scan.is_none() && session.is_peer_drained;
-                let is_enough = !self.needs_resync
+                let is_enough = !needs_resync
                     && (may_begin || self.outbox.is_catching_up())
                     && cx.overflow().is_some_and(|it| cx.is_findable(it));
                 if !is_enough {
+                    self.catch_up.advance(Event::LostTrack);
                     session.phase = Phase::Failback;
                     session.is_peer_drained = false;
                 } else if may_begin {
@@ -417,7 +418,6 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 session.phase = Phase::Resync(cx.node.new_id());
                 session.was_peer_drained = false;
                 self.holdings = Holdings::Complete;
-                self.needs_resync = false;
                 self.catch_up.advance(Event::ResyncBegan);
                 self.refills.clear();
                 self.requests = Requests::default();
@@ -656,7 +656,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 && touches.any(|entry| *entry.key == *key)
                 && !cx.with_key(&key, |set| is_changed(set, &key, cx));
             let is_queued = self.requests.push(key, is_owed, cx.queue_limit());
-            self.needs_resync |= is_owed && !is_queued;
+            if is_owed && !is_queued {
+                self.catch_up.advance(Event::LostTrack);
+            }
         }
         if turn.batch.has_all_changes && turn.batch.ends_scan {
             self.catch_up.advance(Event::ChangesDelivered);
@@ -759,7 +761,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
             Some(_) => {
                 cx.items.delete(key);
                 // A resync turns the peer's item into a stray, so that no recovery brings it back.
-                self.needs_resync |= is_uncertain;
+                if is_uncertain {
+                    self.catch_up.advance(Event::LostTrack);
+                }
             }
             None => cx.items.delete(key),
         }
