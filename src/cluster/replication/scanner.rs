@@ -54,7 +54,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                     }
                 });
             }
-            count(&self.counters.scanned, 1);
+            count(&self.counters.progress, 1);
             result = ScanStep::More;
         }
         result

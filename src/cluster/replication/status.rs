@@ -98,8 +98,8 @@ pub(super) struct SharedCounters {
     pub(super) resyncs: AtomicU64,
     pub(super) discarded_files: AtomicU64,
     pub(super) dropped_copies: AtomicU64,
-    /// The steps of scans, and the keys of scans and catch-ups that peers have acknowledged.
-    pub(super) scanned: AtomicU64,
+    /// The steps of scans, and the keys of scans, catch-ups and backlogs that peers have acknowledged.
+    pub(super) progress: AtomicU64,
     pub(super) rules: Vec<RuleCounters>,
 }
 
@@ -198,9 +198,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
             .sum()
     }
 
-    /// A number that changes while a resync, a catch-up or a recovery advances, but not with streamed changes.
+    /// A number that changes while a resync, a catch-up, a recovery or a backlog of changes advances, but not while
+    /// each batch carries all changes.
     pub fn sync_progress(&self) -> u64 {
-        self.counters.scanned.load(Ordering::Relaxed) + self.recovered_count()
+        self.counters.progress.load(Ordering::Relaxed) + self.recovered_count()
     }
 
     pub fn rule_status(&self) -> Vec<RuleStatus> {

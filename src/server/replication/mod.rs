@@ -40,7 +40,7 @@ use crate::session::{NodeReplication, Shared};
 use crate::start_error::StartError;
 use maintainer::Maintainer;
 
-/// How long a graceful shutdown keeps serving clients while links catch up. The progress of a resync extends it.
+/// How long a graceful shutdown keeps serving clients while links catch up. Their progress extends it.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time that HAProxy needs to notice that a primary is unready. Its packaged configuration takes 400 ms.

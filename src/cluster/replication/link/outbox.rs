@@ -352,7 +352,11 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         count(&cx.node.counters.rules[cx.rule()].sent, sent_count);
         if let Some(scan) = &mut self.scan {
             scan.found.take(offered.scanned_count);
-            count(&cx.node.counters.scanned, offered.scanned_count);
+            count(&cx.node.counters.progress, offered.scanned_count);
+        }
+        // Changes that merely keep up with the clients must not prolong a shutdown that waits for something else.
+        if !offered.is_drained {
+            count(&cx.node.counters.progress, offered.dirty_keys.len());
         }
         self.was_drained = offered.is_drained;
         let confirm = |(index, key): (usize, Key)| {

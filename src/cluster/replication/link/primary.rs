@@ -648,7 +648,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
     /// During the stall behind an overflow, many replicas can expire although touches have extended their items. A
     /// catch-up does not find those items, so it takes a resync if their requests do not fit.
     fn take_requests(&mut self, turn: &Turn, keys: Vec<Vec<u8>>, cx: &Context<'_, C>) {
-        count(&cx.node.counters.scanned, self.requests.confirm());
+        count(&cx.node.counters.progress, self.requests.confirm());
         let is_touch = |entry: &&Entry| matches!(entry.content, Content::Touch(_));
         let mut touches = turn.batch.entries.iter().filter(is_touch);
         for key in keys.into_iter().filter(|key| cx.carries(key)) {

@@ -2,9 +2,10 @@
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::super::dirty::ENTRY_OVERHEAD;
-use super::super::{CopyState, Items, Limits, Pace, Safeguard};
+use super::super::{CopyState, Items, Limits, Pace, Safeguard, SyncTimeout};
 use super::chaos::Chaos;
 use super::cluster::{Cluster, Exit, LONG_TTL_S, TICK_MS, small_limits};
 use super::layout::Layout;
@@ -327,5 +328,40 @@ fn a_lost_batch_loses_no_requested_item() {
         cluster.converge();
         cluster.run(1000);
         expect_replicas(&cluster, &values);
+    }
+}
+
+#[test]
+fn a_stopping_node_waits_while_its_peer_acknowledges_a_backlog() {
+    // The backlog fits into the dirty set, or just overflows it.
+    for (node, capacity) in [(0, 200), (0, 95), (1, 200)] {
+        let limits = Limits {
+            link_dirty_size_min: capacity * ENTRY_OVERHEAD,
+            batch_count: 4,
+            ..small_limits()
+        };
+        let mut cluster = Cluster::linked(2, 100, limits, None);
+        let values = Vec::from_iter((0..100).map(|key| cluster.set(node, key)));
+        cluster.nodes[node].engine().begin_shutdown();
+        let mut timeout = SyncTimeout::new(Duration::from_millis(6 * TICK_MS));
+        let begun = cluster.nodes[node].store.now();
+        loop {
+            let engine = cluster.nodes[node].engine();
+            let now = cluster.nodes[node].store.now();
+            if engine.may_stop(now)
+                || timeout.poll_expired(now.saturating_sub(begun), engine.sync_progress())
+            {
+                break;
+            }
+            cluster.round();
+        }
+        for (key, value) in values.into_iter().enumerate() {
+            cluster.expect_on_both(key, Some(value));
+        }
+        assert_eq!(
+            cluster.verdict(),
+            Ok(()),
+            "node {node}, capacity {capacity}"
+        );
     }
 }
