@@ -552,11 +552,15 @@ impl<C: Clone + Default + Eq> Replica<C> {
                 if set.is_touched(key) {
                     set.remove(key);
                 }
+                // A catch-up arrives as fast as a resync, and would outrun background compression.
+                let cause = if *source == ChangeEvidence::Inferred {
+                    Cause::Fill
+                } else {
+                    Cause::Change
+                };
                 match value {
                     Some(_) if is_flushed => cx.items.delete(key),
-                    Some(value) => {
-                        store(set, key, value, mark_for(key, value, cx), Cause::Change, cx)
-                    }
+                    Some(value) => store(set, key, value, mark_for(key, value, cx), cause, cx),
                     None => cx.items.delete(key),
                 }
                 if *source == ChangeEvidence::Tombstone {

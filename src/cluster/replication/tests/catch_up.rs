@@ -365,3 +365,13 @@ fn a_stopping_node_waits_while_its_peer_acknowledges_a_backlog() {
         );
     }
 }
+
+#[test]
+fn the_items_of_a_catch_up_are_stored_as_a_bulk_load() {
+    let mut cluster = Cluster::small_pair(None);
+    for key in 0..5 {
+        cluster.set(0, key);
+    }
+    cluster.converge();
+    assert_eq!(cluster.nodes[1].store.fill_count.get(), 3);
+}

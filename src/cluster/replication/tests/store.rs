@@ -45,6 +45,8 @@ pub(super) struct MapStore {
     /// The number of scans that have started.
     pub(super) scan_count: Cell<usize>,
     pub(super) filter_count: Cell<usize>,
+    /// The writes that the real store would treat as a bulk load.
+    pub(super) fill_count: Cell<usize>,
     /// Bytes that are appended to each value that is read.
     pub(super) padding: Cell<usize>,
     pub(super) ended_rebalance_count: Cell<usize>,
@@ -134,7 +136,9 @@ impl Items for MapStore {
         Some(value)
     }
 
-    fn write(&self, key: &[u8], value: &Value, mark: Mark, _: Cause) {
+    fn write(&self, key: &[u8], value: &Value, mark: Mark, cause: Cause) {
+        self.fill_count
+            .update(|it| it + usize::from(cause == Cause::Fill));
         let version = postcard::from_bytes(&value.data).unwrap_or_default();
         self.put(key, version, value.ttl_s, mark);
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{TwoNodes, config, first_key, keys_of, lose_peer, node, set, started, unstarted};
+use crate::cluster::placement::{Client, Placement};
 use crate::cluster::replication::{Cause, Items, Mark, Value};
 use crate::config::Config;
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
@@ -314,32 +315,68 @@ fn listings_skip_replicas_unless_their_primary_is_unreachable() {
     assert_eq!(counts(peer), [2; 3]);
 }
 
+/// This many documents fit into a [`small_node`] only if they are compressed.
+const DOCUMENT_COUNT: usize = 1100;
+
+fn small_node(index: usize) -> TestServer {
+    let mut config = config();
+    config.store.memory_limit = 1 << 20;
+    config.store.item_size_max = 512 << 10;
+    config.store.compress = true;
+    started(unstarted(index, config))
+}
+
+fn store_documents(both: &TwoNodes, owner: usize) {
+    for key in keys_of(owner).take(DOCUMENT_COUNT) {
+        let value = (0..40).fold(key.clone(), |mut value, field| {
+            write!(value, r#","field-{field}":"some text""#).unwrap();
+            value
+        });
+        set(&both.0[owner], &key, &value);
+    }
+}
+
 #[test]
 fn fills_are_compressed_if_they_would_not_fit_otherwise() {
-    const KEY_COUNT: usize = 1100;
-    let small = |index| {
-        let mut config = config();
-        config.store.memory_limit = 1 << 20;
-        config.store.item_size_max = 512 << 10;
-        config.store.compress = true;
-        started(unstarted(index, config))
-    };
     // The large node sends its items in a resync, and the replicas of the small node's items in a recovery.
     for owner in [0, 1] {
         let mut both = TwoNodes::new();
-        for key in keys_of(owner).take(KEY_COUNT) {
-            let value = (0..40).fold(key.clone(), |mut value, field| {
-                write!(value, r#","field-{field}":"some text""#).unwrap();
-                value
-            });
-            set(&both.0[owner], &key, &value);
-        }
+        store_documents(&both, owner);
         both.settle();
-        both.0[1] = small(1);
+        both.0[1] = small_node(1);
         both.settle();
         let totals = both.0[1].shared.store.totals();
-        assert_eq!(totals.curr_items, KEY_COUNT as u64, "{owner}");
+        assert_eq!(totals.curr_items, DOCUMENT_COUNT as u64, "{owner}");
     }
+}
+
+/// Fills the dirty set of the first node with tombstones, so that it records no further write.
+fn fill_dirty_set(both: &TwoNodes) {
+    let placement = Placement::new(Client::Gomemcache, &super::nodes(), &[]);
+    let keys = (0..).map(|number| format!("s:{number:0248}"));
+    let keys = keys.filter(|key| placement.owner(key.as_bytes()) == Some(0));
+    let mut client = both.0[0].client(1);
+    for key in keys.take(17_000) {
+        client.expect_reply(&format!("delete {key}\r\n"), "NOT_FOUND\r\n");
+    }
+}
+
+fn resync_count(both: &TwoNodes) -> u64 {
+    let replication = both.0[0].shared.replication().unwrap();
+    replication.engine.counters().resyncs
+}
+
+#[test]
+fn the_items_of_a_catch_up_are_compressed_if_they_would_not_fit_otherwise() {
+    larder_test_support::long_running!();
+    let both = TwoNodes::of([node(0), small_node(1)]);
+    let resyncs = resync_count(&both);
+    fill_dirty_set(&both);
+    store_documents(&both, 0);
+    both.settle();
+    let totals = both.0[1].shared.store.totals();
+    assert_eq!(totals.curr_items, DOCUMENT_COUNT as u64);
+    assert_eq!(resync_count(&both), resyncs);
 }
 
 #[test]
