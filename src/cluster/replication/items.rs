@@ -97,6 +97,11 @@ pub trait Items {
     fn touch(&self, key: &[u8], ttl_s: Option<u32>) -> bool;
     /// Protects an item from eviction as a hit would. Returns false if the key does not exist.
     fn refresh(&self, key: &[u8]) -> bool;
+    /// Whether a client may have read the item this recently.
+    #[doc(hidden)]
+    fn was_read_within(&self, _key: &[u8], _time: Duration) -> bool {
+        false
+    }
     /// Turns a replica into an ordinary item.
     fn promote(&self, key: &[u8]);
     /// A number that no existing item's serial number exceeds, and that of every later write does.

@@ -5,6 +5,7 @@
 
 use super::Replication;
 use super::items::{ALL_SERIALS, Items, ScanStep, Serials};
+use super::link::catch_up::Selection;
 use super::link::outbox::Scan;
 use super::routing::{LinkId, Role};
 use super::status::count;
@@ -16,7 +17,7 @@ const STEP_COUNT: usize = 8;
 /// Scans that are at the same position.
 struct Group<C> {
     cursor: C,
-    serials: Serials,
+    selection: Selection,
     /// The links, each with the id of its scan.
     members: Vec<(LinkId, u64)>,
     is_due: bool,
@@ -42,7 +43,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return result;
         };
         for mut group in self.groups(links, items).into_iter().filter(|it| it.is_due) {
-            let (keys, step) = self.covered_keys_in(&mut group.cursor, &group.serials, items);
+            let serials = group.selection.candidates();
+            let (mut keys, step) = self.covered_keys_in(&mut group.cursor, &serials, items);
+            keys.retain(|key| group.selection.wants(key, items));
             let route = |key: Vec<u8>| Some((links.routing.link_of(&key)?, key));
             let mut keys: Vec<_> = keys.into_iter().filter_map(route).collect();
             for (link, id) in group.members {
@@ -72,15 +75,16 @@ impl<C: Clone + Default + Eq> Replication<C> {
                     let cursor = scan.cursor.clone().filter(|_| has_room)?;
                     Some((
                         cursor,
-                        scan.serials(),
+                        scan.selection(),
                         scan.id,
                         now >= scan.created + self.limits.scan_delay,
                     ))
                 });
-                let Some((cursor, serials, id, is_due)) = state.flatten() else {
+                let Some((cursor, selection, id, is_due)) = state.flatten() else {
                     continue;
                 };
-                let is_alike = |it: &&mut Group<C>| it.cursor == cursor && it.serials == serials;
+                let is_alike =
+                    |it: &&mut Group<C>| it.cursor == cursor && it.selection == selection;
                 if let Some(group) = groups.iter_mut().find(is_alike) {
                     group.members.push((link, id));
                     group.is_due |= is_due;
@@ -88,7 +92,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                     let members = vec![(link, id)];
                     groups.push(Group {
                         cursor,
-                        serials,
+                        selection,
                         members,
                         is_due,
                     });

@@ -4,9 +4,61 @@
 //! were written since the overflow. That is enough only if each unrecorded change still has its item when the last one
 //! has been read. Otherwise a resync sends all items, and its sweep removes the other replicas.
 //!
+//! If reports of reads were lost, the scan also names the items that clients have read since. The peer would otherwise
+//! evict their replicas as idle, to make room for the new items.
+//!
 //! ```text
 //! Idle --> Scanning --> AwaitingRequests --> SendingOwed --> Idle
 //! ```
+
+use std::time::Duration;
+
+use crate::replication::items::{ALL_SERIALS, Items, Serials};
+
+/// The items that a scan looks for.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Selection {
+    pub(super) written: Serials,
+    /// Older items are wanted too if a client has read them since this time.
+    pub(super) read_since: Option<Duration>,
+}
+
+impl Selection {
+    pub(super) const ALL: Self = Self {
+        written: ALL_SERIALS,
+        read_since: None,
+    };
+
+    /// The serial numbers of the items that may be wanted.
+    pub(crate) fn candidates(&self) -> Serials {
+        match self.read_since {
+            Some(_) => 0..=*self.written.end(),
+            None => self.written.clone(),
+        }
+    }
+
+    /// Whether one of the candidates is wanted.
+    pub(crate) fn wants<C: Clone + Default + Eq>(
+        &self,
+        key: &[u8],
+        items: &dyn Items<Cursor = C>,
+    ) -> bool {
+        self.read_since.is_none()
+            || items
+                .stamp(key)
+                .is_some_and(|it| self.written.contains(&it.serial))
+            || self.was_read(key, items)
+    }
+
+    pub(super) fn was_read<C: Clone + Default + Eq>(
+        &self,
+        key: &[u8],
+        items: &dyn Items<Cursor = C>,
+    ) -> bool {
+        self.read_since
+            .is_some_and(|since| items.was_read_within(key, items.now().saturating_sub(since)))
+    }
+}
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum CatchUp {

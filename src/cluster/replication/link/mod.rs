@@ -16,7 +16,7 @@
 //!
 //! This file has what both ends do with the entries and flushes that they receive.
 
-mod catch_up;
+pub(super) mod catch_up;
 mod deadlines;
 pub(super) mod flushes;
 mod history;

@@ -5,12 +5,13 @@ use std::time::Duration;
 use larder_base::util::owned_key::Key;
 
 use super::Context;
+use super::catch_up::Selection;
 use super::flushes::Flushes;
 use super::history::History;
 use super::queue::KeyQueue;
 use super::rotation::Rotation;
 use crate::replication::dirty::{Change, DirtyKey, DirtySet, Stripes};
-use crate::replication::items::{ALL_SERIALS, Serials, Stamp};
+use crate::replication::items::Stamp;
 use crate::replication::limits::{QueueLimit, batch_size};
 use crate::replication::message::{Batch, ChangeEvidence, Content, Entry, Flush};
 use crate::replication::policy::Safeguard;
@@ -19,7 +20,8 @@ use crate::replication::status::count;
 
 /// This many catch-ups in a row skip the items that are written while they run, which would otherwise be sent twice.
 /// That halves the time to recover from a stall, which takes two. Under a lasting overload, however, a key that is
-/// rewritten all the time would miss every catch-up.
+/// rewritten all the time would miss every catch-up. Later ones also leave out the reads, which would add the same
+/// work to each of them.
 const BOUNDED_CATCH_UPS: u32 = 2;
 
 /// A scan for the keys of one link. `scanner.rs` advances it.
@@ -31,16 +33,16 @@ pub(crate) struct Scan<C> {
     pub(crate) created: Duration,
     /// If there are any, only keys with one of these prefixes are wanted.
     prefixes: Vec<Vec<u8>>,
-    /// A catch-up wants only the items with these serial numbers.
-    catch_up: Option<Serials>,
+    /// A catch-up wants only these items.
+    catch_up: Option<Selection>,
     found: KeyQueue,
     /// The last key that was taken from the history. `None` unless more of them are wanted.
     history_cursor: Option<Key>,
 }
 
 impl<C> Scan<C> {
-    pub(crate) fn serials(&self) -> Serials {
-        self.catch_up.clone().unwrap_or(ALL_SERIALS)
+    pub(crate) fn selection(&self) -> Selection {
+        self.catch_up.clone().unwrap_or(Selection::ALL)
     }
 
     pub(crate) fn has_room(&self, limit: QueueLimit) -> bool {
@@ -80,6 +82,7 @@ struct Offered {
     /// Each with the index of its stripe.
     dirty_keys: Vec<(usize, Key)>,
     scanned_count: usize,
+    hint_count: usize,
     ends_scan: bool,
     last_flush: u64,
     is_drained: bool,
@@ -90,6 +93,8 @@ struct Offered {
 pub(super) struct Delivered {
     pub(super) changes: Vec<(Key, Change)>,
     pub(super) flushes: Vec<Flush>,
+    /// How many of the first hints came from a catch-up.
+    pub(super) hint_count: usize,
     /// The caller must call [`Outbox::finish_scan`].
     pub(super) ends_scan: bool,
 }
@@ -115,12 +120,13 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    /// How many more entries fit, at most.
+    /// How many more entries fit, at most. Hints count too, so that the peer's requests for both fit into its reply.
     pub(super) fn room(&self) -> usize {
         if self.size >= self.size_max {
             return 0;
         }
-        self.count_max.saturating_sub(self.batch.entries.len())
+        self.count_max
+            .saturating_sub(self.batch.entries.len() + self.batch.hints.len())
     }
 
     pub(super) fn push(&mut self, key: &Key, content: Option<Content>) {
@@ -182,16 +188,19 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         });
     }
 
-    /// Starts a scan for the items that have been written since the overflow.
-    pub(super) fn begin_catch_up(&mut self, cx: &Context<'_, C>) {
+    /// Starts a scan for the items that have been written since the overflow, or read since a time.
+    pub(super) fn begin_catch_up(&mut self, read_since: Option<Duration>, cx: &Context<'_, C>) {
         self.begin_scan(Vec::new(), cx);
         self.catch_up_count = self.catch_up_count.saturating_add(1);
-        let serial_max = match self.catch_up_count {
-            ..=BOUNDED_CATCH_UPS => cx.items.serial(),
-            _ => u64::MAX,
+        let (serial_max, read_since) = match self.catch_up_count {
+            ..=BOUNDED_CATCH_UPS => (cx.items.serial(), read_since),
+            _ => (u64::MAX, None),
         };
         if let (Some(scan), Some(overflow)) = (&mut self.scan, cx.overflow()) {
-            scan.catch_up = Some(overflow.serial + 1..=serial_max);
+            scan.catch_up = Some(Selection {
+                written: overflow.serial + 1..=serial_max,
+                read_since,
+            });
         }
     }
 
@@ -338,6 +347,11 @@ impl<C: Clone + Default + Eq> Outbox<C> {
                     fill(key, stamp)
                 }
             });
+            if content.is_none() && scan.selection().was_read(key, cx.items) {
+                builder.size += key.len();
+                builder.batch.hints.push(key.clone());
+                offered.hint_count += 1;
+            }
             builder.push(&Key::new(key), content);
             offered.scanned_count += 1;
         }
@@ -366,6 +380,7 @@ impl<C: Clone + Default + Eq> Outbox<C> {
         Delivered {
             changes: offered.dirty_keys.into_iter().filter_map(confirm).collect(),
             flushes: self.flushes.confirm(offered.last_flush),
+            hint_count: offered.hint_count,
             ends_scan: offered.ends_scan,
         }
     }

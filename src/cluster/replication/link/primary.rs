@@ -129,6 +129,8 @@ pub(crate) struct Primary<C> {
     refill_at: Duration,
     /// Keys that clients have read. A full queue drops further ones.
     reads: KeyQueue,
+    /// Since when the peer may have missed reads. The next catch-up reports them.
+    reads_missed_since: Option<Duration>,
     requests: Requests,
     catch_up: CatchUp,
     /// The number of items that recoveries have stored.
@@ -173,6 +175,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
             refills: Vec::new(),
             refill_at: Duration::ZERO,
             reads: KeyQueue::default(),
+            reads_missed_since: None,
             requests: Requests::default(),
             catch_up: CatchUp::Idle,
             recovered_count: 0,
@@ -270,7 +273,11 @@ impl<C: Clone + Default + Eq> Primary<C> {
     }
 
     pub(crate) fn note_read(&mut self, key: &[u8], limit: QueueLimit) {
-        if self.reads.has_room(limit) && self.contact == Contact::Connected {
+        // During a stall, even a queue with room is incomplete: it lacks the reads of the lost batch, and of bursts.
+        if self.is_failing() || !self.reads.has_room(limit) {
+            self.reads_missed_since.get_or_insert(self.sent_at);
+        }
+        if self.reads.has_room(limit) {
             self.reads.push(key.to_vec());
         }
     }
@@ -365,7 +372,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 *source = ChangeEvidence::BeforeFailover;
             }
         }
-        builder.batch.hints = self.reads.take(cx.node.limits.batch_count);
+        let hints = &mut builder.batch.hints;
+        hints.extend(self.reads.take(cx.node.limits.batch_count - hints.len()));
         self.number += 1;
         self.sent_at = cx.now;
         Some(Turn {
@@ -402,7 +410,8 @@ impl<C: Clone + Default + Eq> Primary<C> {
                     session.is_peer_drained = false;
                 } else if may_begin {
                     session.was_peer_drained = false;
-                    self.outbox.begin_catch_up(cx);
+                    self.outbox
+                        .begin_catch_up(self.reads_missed_since.take(), cx);
                     self.catch_up.advance(Event::ScanBegan);
                 }
             }
@@ -420,6 +429,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
                 self.holdings = Holdings::Complete;
                 self.catch_up.advance(Event::ResyncBegan);
                 self.refills.clear();
+                self.reads_missed_since = None;
                 self.requests = Requests::default();
                 self.outbox.begin_scan(Vec::new(), cx);
                 count(&cx.node.counters.resyncs, 1);
@@ -602,7 +612,12 @@ impl<C: Clone + Default + Eq> Primary<C> {
         if has_peer_changes && cx.has(Safeguard::CatchUpNeedsQuietPeer) {
             cx.for_each_set(|set| set.limit_findable(Findable::Never));
         }
-        self.take_requests(turn, std::mem::take(&mut batch.hints), cx);
+        self.take_requests(
+            turn,
+            delivered.hint_count,
+            std::mem::take(&mut batch.hints),
+            cx,
+        );
 
         let Some(session) = &mut self.session else {
             return Pace::Streaming;
@@ -634,8 +649,9 @@ impl<C: Clone + Default + Eq> Primary<C> {
         if is_drained && session.phase == Phase::Streaming {
             self.synced_at = Some(self.sent_at);
             self.outage = Outage::since(self.sent_at, &cx.node.limits);
+            self.reads_missed_since.take_if(|_| cx.overflow().is_none());
         }
-        let has_hints = self.reads.len() >= cx.node.limits.batch_count;
+        let has_hints = delivered.hint_count > 0 || self.reads.len() >= cx.node.limits.batch_count;
         if has_payload && !is_drained || has_hints {
             Pace::AtOnce
         } else {
@@ -646,14 +662,23 @@ impl<C: Clone + Default + Eq> Primary<C> {
     /// Queues the keys of which the peer has no replica. It names the touched ones first, in the order of the batch.
     ///
     /// During the stall behind an overflow, many replicas can expire although touches have extended their items. A
-    /// catch-up does not find those items, so it takes a resync if their requests do not fit.
-    fn take_requests(&mut self, turn: &Turn, keys: Vec<Vec<u8>>, cx: &Context<'_, C>) {
+    /// catch-up does not find those items, so it takes a resync if their requests do not fit. The same goes for the
+    /// reads that its scan has found, which are the first `hint_count` hints.
+    fn take_requests(
+        &mut self,
+        turn: &Turn,
+        hint_count: usize,
+        keys: Vec<Vec<u8>>,
+        cx: &Context<'_, C>,
+    ) {
         count(&cx.node.counters.progress, self.requests.confirm());
         let is_touch = |entry: &&Entry| matches!(entry.content, Content::Touch(_));
-        let mut touches = turn.batch.entries.iter().filter(is_touch);
+        let touches = turn.batch.entries.iter().filter(is_touch);
+        let reads = turn.batch.hints.iter().take(hint_count).map(Vec::as_slice);
+        let mut used_keys = touches.map(|entry| &*entry.key).chain(reads);
         for key in keys.into_iter().filter(|key| cx.carries(key)) {
             let is_owed = self.catch_up.awaits_requests()
-                && touches.any(|entry| *entry.key == *key)
+                && used_keys.any(|used| *used == *key)
                 && !cx.with_key(&key, |set| is_changed(set, &key, cx));
             let is_queued = self.requests.push(key, is_owed, cx.queue_limit());
             if is_owed && !is_queued {

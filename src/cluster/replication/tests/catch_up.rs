@@ -375,3 +375,63 @@ fn the_items_of_a_catch_up_are_stored_as_a_bulk_load() {
     cluster.converge();
     assert_eq!(cluster.nodes[1].store.fill_count.get(), 3);
 }
+
+/// Stalls the standby of a pair with 60 items, while clients read the first `read_count` and write `write_count` new
+/// ones. Returns the values that were read. The queues for reads and for requests hold 32 keys each.
+fn read_during_stall(read_count: usize, write_count: usize) -> (Cluster, Vec<u64>) {
+    let mut cluster = Cluster::new(Rc::new(Layout::pair(70)), small_limits(), None);
+    cluster.converge();
+    for key in 0..60 {
+        cluster.set(0, key);
+    }
+    cluster.converge();
+    cluster.stall(1);
+    cluster.run(3000);
+    let values = Vec::from_iter((0..read_count).map(|key| cluster.get(0, key).unwrap()));
+    for key in 60..60 + write_count {
+        cluster.set(0, key);
+    }
+    cluster.resume(1);
+    (cluster, values)
+}
+
+#[test]
+fn the_reads_of_a_stall_reach_the_replicas_without_resending_their_items() {
+    for (read_count, write_count) in [(20, 0), (20, 10), (50, 10)] {
+        let (mut cluster, _) = read_during_stall(read_count, write_count);
+        let received = received_count(&cluster);
+        cluster.converge();
+        let reads = cluster.nodes[1].store.read_at.borrow();
+        for (key, name) in cluster.layout.keys.iter().enumerate() {
+            assert_eq!(
+                reads.contains_key(name),
+                key < read_count,
+                "key {key} of {read_count}"
+            );
+        }
+        assert_eq!(received_count(&cluster) - received, write_count as u64);
+    }
+}
+
+/// Runs until either node of a pair reports that it is current.
+fn await_current(cluster: &mut Cluster) {
+    for _ in 0..500 {
+        cluster.round();
+        if [cluster.state(0, 1), cluster.state(1, 0)].contains(&CopyState::Current) {
+            return;
+        }
+    }
+    panic!("the pair never becomes current");
+}
+
+#[test]
+fn a_catch_up_restores_the_replicas_that_were_evicted_before_their_reads_arrived() {
+    for (evicted, expected) in [(35..50, 0), (0..50, 1)] {
+        let (mut cluster, values) = read_during_stall(50, 10);
+        let resyncs = resync_count(&cluster);
+        evicted.for_each(|key| cluster.evict(1, key));
+        await_current(&mut cluster);
+        expect_replicas(&cluster, &values);
+        assert_eq!(resync_count(&cluster) - resyncs, expected);
+    }
+}

@@ -208,6 +208,7 @@ impl Cluster {
     pub(super) fn get(&mut self, node: usize, key: usize) -> Option<u64> {
         self.begin(format_args!("get {key} on node {node}"));
         let value = self.value(node, key)?;
+        self.nodes[node].store.refresh(&self.layout.keys[key]);
         self.nodes[node]
             .engine()
             .report_read(&self.layout.keys[key]);

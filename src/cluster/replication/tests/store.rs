@@ -47,6 +47,8 @@ pub(super) struct MapStore {
     pub(super) filter_count: Cell<usize>,
     /// The writes that the real store would treat as a bulk load.
     pub(super) fill_count: Cell<usize>,
+    /// When a client last read each key, or the peer reported a read.
+    pub(super) read_at: RefCell<BTreeMap<Vec<u8>, Duration>>,
     /// Bytes that are appended to each value that is read.
     pub(super) padding: Cell<usize>,
     pub(super) ended_rebalance_count: Cell<usize>,
@@ -152,7 +154,18 @@ impl Items for MapStore {
     }
 
     fn refresh(&self, key: &[u8]) -> bool {
-        self.get(key).is_some()
+        let exists = self.get(key).is_some();
+        if exists {
+            self.read_at.borrow_mut().insert(key.to_vec(), self.now());
+        }
+        exists
+    }
+
+    fn was_read_within(&self, key: &[u8], time: Duration) -> bool {
+        self.read_at
+            .borrow()
+            .get(key)
+            .is_some_and(|at| self.now() <= *at + time)
     }
 
     fn promote(&self, key: &[u8]) {

@@ -379,6 +379,33 @@ fn the_items_of_a_catch_up_are_compressed_if_they_would_not_fit_otherwise() {
     assert_eq!(resync_count(&both), resyncs);
 }
 
+/// The reads come in one burst, of which the store can buffer only a part.
+#[test]
+fn a_catch_up_restores_the_replicas_of_the_items_that_were_read_during_a_stall() {
+    larder_test_support::long_running!();
+    let both = TwoNodes::new();
+    let [primary, peer] = &both.0;
+    let keys: Vec<_> = keys_of(0).take(2000).collect();
+    for key in &keys {
+        set(primary, key, "v");
+    }
+    both.settle();
+    lose_peer(primary);
+    for key in &keys {
+        peer.shared.delete(key.as_bytes());
+    }
+    for key in &keys[..1500] {
+        let request = format!("mg {key}\r\n");
+        primary.client(1).expect_reply(&request, "HD\r\n");
+    }
+    fill_dirty_set(&both);
+    set(primary, &keys[1500], "unrecorded");
+    both.settle();
+    for (index, key) in keys.iter().enumerate() {
+        assert_eq!(both.has(key), [true, index <= 1500], "{index}");
+    }
+}
+
 #[test]
 fn a_delayed_flush_outlives_the_process_that_has_accepted_it() {
     for flush in ["flush_all 30\r\n", "flush_prefix s: 30\r\n"] {
