@@ -9,6 +9,7 @@
 //!
 //! ```text
 //! Idle --> Scanning --> AwaitingRequests --> SendingOwed --> Idle
+//!   `------ stall -------^
 //! ```
 
 use std::time::Duration;
@@ -75,6 +76,8 @@ pub(super) enum CatchUp {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
+    /// A request has failed, so replicas may expire before their touches arrive.
+    Stalled,
     ScanBegan,
     /// The peer has acknowledged the last batch of a scan.
     ScanEnded,
@@ -93,7 +96,8 @@ impl CatchUp {
             (_, Event::ResyncBegan) | (Self::SendingOwed, Event::OwedDelivered) => Self::Idle,
             (Self::NeedsResync, _) | (_, Event::LostTrack) => Self::NeedsResync,
             (_, Event::ScanBegan) => Self::Scanning,
-            (Self::Scanning, Event::ScanEnded) => Self::AwaitingRequests,
+            (Self::Scanning, Event::ScanEnded)
+            | (Self::Idle | Self::SendingOwed, Event::Stalled) => Self::AwaitingRequests,
             (Self::AwaitingRequests, Event::ChangesDelivered) => Self::SendingOwed,
             (unchanged, _) => unchanged,
         };
@@ -124,6 +128,7 @@ mod tests {
         let states = [Idle, Scanning, Awaiting, SendingOwed, NeedsResync];
         #[rustfmt::skip]
         let table = [
+            (Event::Stalled,          [Awaiting, Scanning, Awaiting,    Awaiting,    NeedsResync]),
             (Event::ScanBegan,        [Scanning, Scanning, Scanning,    Scanning,    NeedsResync]),
             (Event::ScanEnded,        [Idle,     Awaiting, Awaiting,    SendingOwed, NeedsResync]),
             (Event::ChangesDelivered, [Idle,     Scanning, SendingOwed, SendingOwed, NeedsResync]),

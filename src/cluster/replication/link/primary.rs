@@ -455,6 +455,10 @@ impl<C: Clone + Default + Eq> Primary<C> {
             self.answered_at = Some(cx.now);
         }
         let Ok(reply) = reply else {
+            let phase = self.session.as_ref().map(|session| session.phase);
+            if phase == Some(Phase::Streaming) && cx.has_keys() {
+                self.catch_up.advance(Event::Stalled);
+            }
             self.failed_at = Some(cx.now);
             self.failure_count = self.failure_count.saturating_add(1);
             if self.failure_count >= FAILURES_MAX {
@@ -661,7 +665,7 @@ impl<C: Clone + Default + Eq> Primary<C> {
 
     /// Queues the keys of which the peer has no replica. It names the touched ones first, in the order of the batch.
     ///
-    /// During the stall behind an overflow, many replicas can expire although touches have extended their items. A
+    /// During a stall, many replicas can expire although touches have extended their items. A
     /// catch-up does not find those items, so it takes a resync if their requests do not fit. The same goes for the
     /// reads that its scan has found, which are the first `hint_count` hints.
     fn take_requests(

@@ -435,3 +435,28 @@ fn a_catch_up_restores_the_replicas_that_were_evicted_before_their_reads_arrived
         assert_eq!(resync_count(&cluster) - resyncs, expected);
     }
 }
+
+#[test]
+fn touched_replicas_that_expired_in_a_stall_without_an_overflow_return_before_the_pair_is_current()
+{
+    for (count, expected) in [(20, 0), (50, 1)] {
+        let limits = Limits {
+            link_dirty_size_min: 2 * count * ENTRY_OVERHEAD,
+            ..small_limits()
+        };
+        let mut cluster = Cluster::new(Rc::new(Layout::pair(count)), limits, None);
+        cluster.converge();
+        let values = Vec::from_iter((0..count).map(|key| cluster.set_expiring(0, key, Some(5))));
+        cluster.converge();
+        let resyncs = resync_count(&cluster);
+        cluster.stall(1);
+        for key in 0..count {
+            assert!(cluster.touch(0, key, LONG_TTL_S).is_some());
+        }
+        cluster.run(6000);
+        cluster.resume(1);
+        await_current(&mut cluster);
+        expect_replicas(&cluster, &values);
+        assert_eq!(resync_count(&cluster) - resyncs, expected);
+    }
+}
