@@ -57,7 +57,7 @@ impl RebalanceRecord {
     }
 
     /// The record after the operator has given up before the list was published. The next rebalance or cleanup then
-    /// deletes the migrated items on its nodes. Without a known scheme, this record may have replaced one of earlier
+    /// deletes any migrated items that remain. Without a known scheme, this record may have replaced one of earlier
     /// duplicates.
     pub(super) fn abandoned(self, certainty: Certainty) -> Self {
         let stage = match certainty {

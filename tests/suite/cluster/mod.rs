@@ -12,6 +12,7 @@ pub(crate) mod pair;
 mod rebalance;
 mod rebalance_failures;
 mod rebalance_items;
+mod rebalance_leftovers;
 mod rebalance_outcome;
 mod rebalance_safety;
 mod replication;

@@ -295,7 +295,7 @@ fn no_other_command_publishes_a_change_that_was_given_up() {
         name(&servers[3])
     );
     assert!(printed.contains(&abandoned), "{printed}");
-    assert!(printed.contains("still has migrated items"), "{printed}");
+    assert_eq!(count(&servers[3], &keys), 0, "{printed}");
 
     let clean = ["cluster", "clean", "--placement=ketama"];
     let dry_run = larder(

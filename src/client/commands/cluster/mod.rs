@@ -108,7 +108,7 @@ pub(crate) enum ClusterCommand {
 Changing the node list without key migration leaves orphaned keys behind. After the next change, clients could read \
 them as stale values.
 
-An interrupted rebalance is finished if its list has been published, and is abandoned otherwise.
+An interrupted rebalance is finished if a node serves its list. Otherwise its migrated items are deleted.
 
 The hashing scheme is detected from client requests or stored keys. If neither shows it, name it with --placement.
 

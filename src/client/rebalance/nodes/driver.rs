@@ -235,7 +235,7 @@ pub(crate) enum Work {
     DryRun,
     Migrate,
     Resume(RebalanceRecord),
-    /// Stores this record in place of that of a change whose list was never published.
+    /// Deletes the migrated items of a change whose list no node serves, and replaces its record with this one.
     Abandon(RebalanceRecord),
     DryRunClean,
     Clean,

@@ -251,9 +251,16 @@ impl<'p> Rebalance<'p> {
         self.finish().await
     }
 
-    /// Gives up a rebalance whose list was never published, by storing its [`RebalanceRecord::abandoned`] record.
+    /// Gives up a rebalance whose list no node serves, and stores its [`RebalanceRecord::abandoned`] record.
     pub(crate) async fn abandon(&mut self, record: &RebalanceRecord) -> ClientResult<()> {
         self.lock().await?;
+        // The list may still arrive, as through DNS, and clients would then read the migrated items as stale values.
+        // The record changes last, so that the next coordinator deletes the rest after an interruption.
+        let cas_range = MigrationCasRange::begin(self.options.unix_us, 0).after(record.cas_range);
+        for node in self.reachable() {
+            let is_migrated = |_: &Self, item: &ListedItem| cas_range.is_migrated(item.cas);
+            self.remove(node, ListFrom::NewListing, is_migrated).await?;
+        }
         self.store_on_all(record).await?;
         self.release().await;
         Ok(())

@@ -1,0 +1,131 @@
+//! Which items remain after a join that is abandoned, refused, or has nothing to migrate.
+
+use std::io::{BufRead, BufReader};
+
+use larder::cluster::placement::Client as Rules;
+use rustix::process::Signal;
+use tempfile::NamedTempFile;
+
+use super::rebalance::{RunningChange, await_nodes, count, fill, name, node};
+use crate::support::cli::larder;
+use crate::support::server::free_port;
+use crate::support::{Server, text_file};
+
+/// With this scheme, a join also migrates keys between the listed nodes.
+const RULES: Rules = Rules::Gomemcache;
+
+const NAMED: [&str; 2] = ["--placement=gomemcache", "--refresh=0.1"];
+
+fn entry(port: u16) -> String {
+    format!("127.0.0.1|127.0.0.1|{port}")
+}
+
+fn list(version: u32, ports: &[u16]) -> String {
+    let entries: Vec<_> = ports.iter().copied().map(entry).collect();
+    format!("version {version}\n{}\n", entries.join("\n"))
+}
+
+/// Runs `larder cluster`, and checks its exit code and a part of its standard error.
+#[track_caller]
+fn expect(server: &Server, words: &[&str], code: i32, message: &str) {
+    let output = larder(
+        &name(server),
+        &[&["cluster", NAMED[0]], words].concat(),
+        b"",
+    );
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{errors}");
+    assert!(errors.contains(message), "{errors}");
+}
+
+/// Two listed nodes with items and a new node, each with its own list file.
+struct FileCluster {
+    servers: Vec<Server>,
+    files: [NamedTempFile; 3],
+    keys: Vec<String>,
+}
+
+impl FileCluster {
+    fn start(flags: &[&str]) -> Self {
+        let ports = [(); 3].map(|()| free_port());
+        let files = ports.map(|_| text_file(&list(1, &ports[..2])));
+        let start = |(port, file): (&u16, &NamedTempFile)| {
+            let port = format!("-p{port}");
+            let source = format!("--cluster-file={}", file.path().display());
+            Server::start_bare(&[&["-l127.0.0.1", &port, "-U0", &source], flags].concat())
+        };
+        let servers: Vec<_> = ports.iter().zip(&files).map(start).collect();
+        let keys = fill(RULES, &[&servers[0], &servers[1]], "key", 300);
+        Self {
+            servers,
+            files,
+            keys,
+        }
+    }
+
+    /// Runs the join, calls `stop` when it asks for the new list, and returns what it prints afterwards.
+    fn stop_join(&self, stop: impl FnOnce(&RunningChange)) -> String {
+        let join = ["join", &node(&self.servers[2]), NAMED[0], NAMED[1]];
+        let mut change = RunningChange::start(&self.servers[0], &join);
+        let mut lines = BufReader::new(change.errors())
+            .lines()
+            .map_while(Result::ok);
+        assert!(lines.any(|line| line.contains("Now change the list")));
+        assert!(count(&self.servers[2], &self.keys) > 0);
+        stop(&change);
+        let printed = lines.collect();
+        assert!(!change.end().status.success());
+        printed
+    }
+
+    fn with_killed_join() -> Self {
+        let cluster = Self::start(&[]);
+        cluster.stop_join(|join| join.signal(Signal::KILL));
+        cluster
+    }
+}
+
+#[test]
+fn an_abandoned_join_leaves_no_migrated_item_for_a_late_list() {
+    larder_test_support::long_running!();
+    let cluster = FileCluster::with_killed_join();
+    let servers = &cluster.servers;
+    let own = fill(RULES, &[&servers[2]], "own", 10);
+    // Unlike `clean`, this command deletes nothing after it has abandoned the join.
+    expect(&servers[0], &["join", &node(&servers[1])], 1, "abandoning");
+    let counts = [0, 1, 2].map(|index| count(&servers[index], &cluster.keys));
+    assert_eq!((counts[0] + counts[1], counts[2]), (cluster.keys.len(), 0));
+    assert_eq!(count(&servers[2], &own), own.len());
+}
+
+#[test]
+fn an_abandoned_join_deletes_nothing_on_a_node_of_another_cluster() {
+    larder_test_support::long_running!();
+    let cluster = FileCluster::with_killed_join();
+    let new = &cluster.servers[2];
+    let other = list(2, &[new.address().port(), free_port(), free_port()]);
+    std::fs::write(cluster.files[2].path(), other).expect("a file");
+    new.signal(Signal::HUP);
+    await_nodes(new, 3);
+    let before = count(new, &cluster.keys);
+    expect(
+        &cluster.servers[0],
+        &["clean"],
+        0,
+        "still has migrated items",
+    );
+    assert_eq!(count(new, &cluster.keys), before);
+}
+
+#[test]
+fn an_abandoned_join_says_what_to_do_with_an_unreachable_new_node() {
+    larder_test_support::long_running!();
+    let mut cluster = FileCluster::with_killed_join();
+    cluster.servers.pop();
+    expect(
+        &cluster.servers[0],
+        &["clean"],
+        0,
+        "flush it or start it empty",
+    );
+}
