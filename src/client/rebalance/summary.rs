@@ -160,11 +160,20 @@ pub(crate) fn moved(
 }
 
 /// Describes the state of the cluster after an error has aborted a rebalance. `listed` is the current node list.
-pub(crate) fn stopped(listed: ClientResult<Vec<Node>>, old: &NodeList) -> String {
+/// `is_paused` says whether replication stays paused until the next command.
+pub(crate) fn stopped(listed: ClientResult<Vec<Node>>, old: &NodeList, is_paused: bool) -> String {
     let state = match listed {
+        Ok(nodes) if nodes == old.nodes() && is_paused => {
+            "the node list is unchanged, but replication is paused. To resume it, repeat the command, or abandon the \
+             change with `larder cluster clean`"
+        }
         Ok(nodes) if nodes == old.nodes() => {
             "the node list is unchanged, and clients notice nothing. Repeat the command to start again, or abandon \
              the change with `larder cluster clean`"
+        }
+        Ok(_) if is_paused => {
+            "the new node list is published, but orphaned keys remain. Repeat the command to finish it; replication \
+             is paused until then"
         }
         Ok(_) => {
             "the new node list is published, but orphaned keys remain. Repeat the command to finish it"

@@ -129,3 +129,15 @@ fn an_abandoned_join_says_what_to_do_with_an_unreachable_new_node() {
         "flush it or start it empty",
     );
 }
+
+#[test]
+fn a_failed_join_says_that_replication_is_paused() {
+    larder_test_support::long_running!();
+    let cluster = FileCluster::start(&["--copies=s:=dalli"]);
+    let mut client = cluster.servers[0].connect();
+    // The command fails when it loses its lock.
+    let printed =
+        cluster.stop_join(|_| client.ask("set larder:node-change 0 10 1\r\nx\r\n", "STORED\r\n"));
+    assert!(printed.contains("replication is paused"), "{printed}");
+    assert!(printed.contains("larder cluster clean"), "{printed}");
+}
