@@ -6,7 +6,7 @@ use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
-use super::rebalance::{RunningChange, await_nodes, count, fill, name, node};
+use super::rebalance::{RunningChange, await_nodes, cluster, count, fill, name, node};
 use crate::support::cli::larder;
 use crate::support::server::free_port;
 use crate::support::{Server, text_file};
@@ -140,4 +140,57 @@ fn a_failed_join_says_that_replication_is_paused() {
         cluster.stop_join(|_| client.ask("set larder:node-change 0 10 1\r\nx\r\n", "STORED\r\n"));
     assert!(printed.contains("replication is paused"), "{printed}");
     assert!(printed.contains("larder cluster clean"), "{printed}");
+}
+
+#[test]
+fn only_a_migrating_join_of_an_empty_cluster_deletes_the_items_of_the_new_node() {
+    larder_test_support::long_running!();
+    for (option, kept) in [(NAMED[1], 0), ("--no-move", 50), ("--dry-run", 50)] {
+        let [old, new] = [(); 2].map(|()| Server::start(&[]));
+        let keys = fill(RULES, &[&new], "key", 50);
+        expect(&old, &["join", &node(&new), option], 0, "");
+        assert_eq!(count(&new, &keys), kept, "{option}");
+    }
+}
+
+#[test]
+fn a_join_on_an_empty_node_keeps_the_items_of_a_running_cluster() {
+    let servers = cluster(2);
+    let keys = fill(RULES, &[&servers[0]], "key", 50);
+    let empty = Server::start(&[]);
+    expect(&empty, &["join", &node(&servers[0]), NAMED[1]], 0, "");
+    assert_eq!(count(&servers[0], &keys), keys.len());
+}
+
+#[test]
+fn the_only_node_with_items_keeps_them_under_a_new_address() {
+    let [first, moved] = [(); 2].map(|()| Server::start(&[]));
+    let before = format!(
+        "127.0.0.1|{}|{}",
+        super::fresh_address(),
+        moved.address().port()
+    );
+    expect(&first, &["join", &before], 1, "may have stale items");
+    let keys = fill(RULES, &[&moved], "key", 50);
+    expect(&first, &["join", &node(&moved), NAMED[1]], 0, "");
+    assert_eq!(count(&moved, &keys), keys.len());
+}
+
+#[test]
+fn an_unreachable_node_is_not_taken_for_empty() {
+    let mut servers = cluster(3);
+    servers.pop();
+    let leave = ["leave", &name(&servers[1])];
+    expect(&servers[0], &leave, 1, "its items cannot move");
+    let record = ["larder:node-change-record".to_owned()];
+    assert_eq!(count(&servers[0], &record), 1);
+}
+
+#[test]
+fn a_new_node_that_refuses_connections_is_not_listed_without_its_items() {
+    larder_test_support::long_running!();
+    let old = Server::start(&[]);
+    fill(RULES, &[&old], "key", 50);
+    expect(&old, &["join", &entry(free_port())], 1, "start it first");
+    await_nodes(&old, 1);
 }
