@@ -194,3 +194,23 @@ fn a_new_node_that_refuses_connections_is_not_listed_without_its_items() {
     expect(&old, &["join", &entry(free_port())], 1, "start it first");
     await_nodes(&old, 1);
 }
+
+#[test]
+fn a_listed_server_keeps_its_items_if_it_joins_under_a_second_address() {
+    larder_test_support::long_running!();
+    let port = free_port();
+    let ip = super::fresh_address();
+    let listen = format!("-l127.0.0.1:{port},{ip}:{port}");
+    let server = Server::start_bare(&[&listen, "-U0", &format!("--advertise={}", entry(port))]);
+    let keys = fill(RULES, &[&server], "key", 50);
+    let join = [
+        "join",
+        &format!("127.0.0.1|{ip}|{port}"),
+        NAMED[0],
+        NAMED[1],
+    ];
+    let output = RunningChange::start(&server, &join).end();
+    assert_eq!(count(&server, &keys), keys.len(), "{output:?}");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(errors.contains("is the same server"), "{errors}");
+}

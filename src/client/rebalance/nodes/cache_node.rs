@@ -118,6 +118,16 @@ impl CacheNode {
         Ok(is_found)
     }
 
+    /// Whether both connections lead to one process. False if a proxy hides that.
+    pub(super) fn is_same_server(&mut self, other: &mut Self) -> ClientResult<bool> {
+        let addresses = [&self.connection, &other.connection].map(ClientConnection::local_address);
+        let [Some(own), Some(others)] = addresses else {
+            return Ok(false);
+        };
+        // Connections to different servers can share a local port, so one match proves nothing.
+        Ok(own != others && self.is_connected(others)? && other.is_connected(own)?)
+    }
+
     /// Returns the next chunk of the node's item listing; empty at the end.
     pub(crate) fn list(
         &mut self,

@@ -123,6 +123,23 @@ impl<'c> CacheNodes<'c> {
         }
     }
 
+    /// Fails if an added node is a listed server under a second address, whose items a migration would all delete.
+    pub(crate) fn check_distinct(&mut self, routes: &Routes) -> ClientResult<()> {
+        let (mut listed, added): (Vec<_>, Vec<_>) =
+            self.each().partition(|it| routes.is_in_old_list(it.0));
+        for (added_index, added) in added {
+            for (index, node) in &mut listed {
+                if added.is_same_server(node)? {
+                    return Err(ClientError::refused(format!(
+                        "{} is the same server as {}: change its entry with --no-move",
+                        routes.nodes[added_index], routes.nodes[*index]
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn node(&mut self, index: NodeIndex) -> ClientResult<&mut CacheNode> {
         let node = self.all.get_mut(index).and_then(Option::as_mut);
         node.ok_or(ClientError::NotFound)
