@@ -83,11 +83,7 @@ impl KnownClients {
         let all = Routes::all_nodes(old, new);
         let samples = sample_nodes(context, &all)?;
         let (listed, added) = samples.split_at(old.len());
-        if added.iter().any(|it| it.count() >= UNLISTED_KEY_COUNT_MIN) {
-            return Err(ClientError::refused(
-                "clients use a node that the list does not have, so its items cannot be replaced",
-            ));
-        }
+        expect_no_clients(added)?;
         let sample = merge(listed);
         let known = match Self::from_requests(context, old, &sample) {
             // Without migration, a change could turn the orphaned keys of an earlier one into stale values.
@@ -237,6 +233,20 @@ impl KnownClients {
 /// Samples the requests to all of these nodes. The sample has the positions of the nodes in `nodes`.
 pub(super) fn sample_requests(context: &CliContext, nodes: &[Node]) -> ClientResult<RequestSample> {
     Ok(merge(&sample_nodes(context, nodes)?))
+}
+
+/// Fails if clients use this unlisted node.
+pub(super) fn check_unused(context: &CliContext, node: &Node) -> ClientResult<()> {
+    expect_no_clients(&sample_nodes(context, std::slice::from_ref(node))?)
+}
+
+fn expect_no_clients(added: &[RequestSample]) -> ClientResult<()> {
+    if added.iter().any(|it| it.count() >= UNLISTED_KEY_COUNT_MIN) {
+        return Err(ClientError::refused(
+            "clients use a node that the list does not have, so its items cannot be replaced",
+        ));
+    }
+    Ok(())
 }
 
 fn merge(samples: &[RequestSample]) -> RequestSample {

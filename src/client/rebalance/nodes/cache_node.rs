@@ -7,6 +7,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::client::connection::server_clock::ServerClock;
 use crate::client::connection::{error_text, reply_error};
+use crate::client::key::is_nameable;
 use crate::client::key_file::KeyFile;
 use crate::client::rebalance::rules::channel::{
     CacheNodeInfo, CasUpdate, ListFrom, MigrationItem, MigrationResult, StoreIf,
@@ -334,6 +335,18 @@ impl CacheNode {
             }
         }
         Ok(deleted)
+    }
+
+    /// Deletes the items of clients one by one, because a node may have `flush_all` disabled.
+    pub(crate) fn delete_all(&mut self, context: &CliContext) -> ClientResult<()> {
+        let mut items = self.list(context, ListFrom::NewListing)?;
+        while !items.is_empty() {
+            items.retain(|item| is_nameable(&item.key));
+            let batch: Vec<_> = items.into_iter().map(|item| (item.key, item.cas)).collect();
+            self.delete(&batch)?;
+            items = self.list(context, ListFrom::Cursor)?;
+        }
+        Ok(())
     }
 
     /// Stores one of larder's own items. Returns its CAS value, or `None` if `condition` is not met.
