@@ -66,7 +66,7 @@ use storage::Storage;
 use storage::encryption::StorageSecret;
 use threads::join;
 use watchdog::Watched;
-use worker::connection_table::{ConnectionInfo, ConnectionTable};
+use worker::connection_table::ConnectionTable;
 use worker::mailbox::{Inbox, Mailbox, WorkerMessage};
 
 use crate::cluster::replication::{PairMember, PairRole};
@@ -448,12 +448,7 @@ impl BoundServer {
             snapshots: storage.snapshots.clone(),
             flash: storage.flash.clone(),
         });
-        for listener in &sockets.listeners {
-            let descriptor = listener.descriptor();
-            let info = Arc::clone(&listener.info);
-            let row = ConnectionInfo::of_listener(descriptor, info, clock.now().uptime_s);
-            control.connection_table.insert(Arc::new(row));
-        }
+        sockets.register(&control.connection_table, clock.now().uptime_s);
         let node = match &pair {
             Some(member) => member.own().clone(),
             None => advertised(&config.advertise, &tcp_addresses),
