@@ -51,13 +51,6 @@ pub(crate) struct QueueSorting {
     sort: Option<Sort>,
 }
 
-impl QueueSorting {
-    /// Has the queues sorted, however few items they hold.
-    pub(crate) fn request(&mut self) {
-        self.arrived_size = u64::MAX;
-    }
-}
-
 #[derive(Debug)]
 struct Sort {
     /// In the order of [`EVICTION_ORDER`].
@@ -163,10 +156,21 @@ impl Shard {
         }
         let header = self.items.header(handle);
         let size = self.items.memory_size(handle, &header);
-        self.sorting.arrived_size = self.sorting.arrived_size.saturating_add(size.into());
+        self.sorting.arrived_size += u64::from(size);
         if self.sorting.sort.is_some() {
             // The item may have been sorted as a new one already.
             self.items.move_to_queue(handle, header.queue());
+        }
+    }
+
+    /// Starts a sort, however few items there are, and gives each class its first step. Otherwise the first clients
+    /// could evict sessions before maintenance wakes up.
+    pub(crate) fn sort_restored_items(&mut self, now: Now) {
+        self.sorting.arrived_size = self.items.common().memory_per_shard();
+        for _ in self.items.chunk_class_ids() {
+            if self.sort_queues(now).is_done() {
+                break;
+            }
         }
     }
 

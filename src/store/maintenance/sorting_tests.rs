@@ -81,6 +81,15 @@ fn idle_sessions_outlast_old_pages_after_a_snapshot() {
         let (_, file) = old.end_snapshot(walk, end);
         let store = store(&config);
         read(&store, &file).unwrap();
+        // Clients can be faster than the first maintenance.
+        for number in 0..100 {
+            set(
+                &store,
+                format!("first:{number}").as_bytes(),
+                &page(number),
+                later(0),
+            );
+        }
         write_pages(&store, 80..140);
         assert_eq!(lost_sessions(&store, later(140)), 0);
     }

@@ -458,7 +458,7 @@ impl Store {
             let mut shard = slot.lock(now);
             shard.restored_sequence = shard.items.sequence();
             // Sorting during the load would compete with it for the locks.
-            shard.sorting.request();
+            shard.sort_restored_items(now);
         }
         let at_s = shift.end.flush_at_unix_s;
         if at_s != 0 {
