@@ -214,3 +214,51 @@ fn a_listed_server_keeps_its_items_if_it_joins_under_a_second_address() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(errors.contains("is the same server"), "{errors}");
 }
+
+#[test]
+fn a_node_keeps_its_items_if_it_may_be_an_unreachable_one() {
+    let mut servers = cluster(2);
+    let gone = name(&servers.remove(1));
+    let moved = Server::start(&[]);
+    let keys = fill(RULES, &[&moved], "key", 50);
+    expect(
+        &servers[0],
+        &["replace", &gone, &node(&moved)],
+        0,
+        "keeps its items",
+    );
+    assert_eq!(count(&moved, &keys), keys.len());
+}
+
+#[test]
+fn a_join_between_a_declared_list_and_a_single_server_deletes_nothing() {
+    for (empty, full, refusal) in [
+        (0, 1, "change it there"),
+        (1, 0, "declared by its operator"),
+    ] {
+        let port = free_port();
+        let file = text_file(&list(1, &[port]));
+        let source = format!("--cluster-file={}", file.path().display());
+        let declared = Server::start_bare(&[&format!("-l127.0.0.1:{port}"), &source]);
+        let servers = [declared, Server::start(&[])];
+        let keys = fill(RULES, &[&servers[full]], "key", 50);
+        expect(
+            &servers[empty],
+            &["join", &node(&servers[full])],
+            1,
+            refusal,
+        );
+        assert_eq!(count(&servers[full], &keys), keys.len());
+    }
+}
+
+#[test]
+fn abandoning_keeps_the_migrated_items_of_a_failed_node() {
+    larder_test_support::long_running!();
+    let mut cluster = FileCluster::start(&["--copies=s:=dalli"]);
+    cluster.stop_join(|join| join.signal(Signal::KILL));
+    cluster.servers.remove(1);
+    let before = count(&cluster.servers[0], &cluster.keys);
+    expect(&cluster.servers[0], &["clean"], 1, "abandoning");
+    assert_eq!(count(&cluster.servers[0], &cluster.keys), before);
+}
