@@ -95,7 +95,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         }
         Ok(_) => {}
     }
-    // A stream would also be refused by a server that has yet to listen. A datagram is refused only if nothing is bound.
+    // A server that has yet to listen refuses a stream too. A datagram is refused only if nothing is bound.
     match UnixDatagram::unbound()?.connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
