@@ -83,7 +83,11 @@ impl KnownClients {
         let all = Routes::all_nodes(old, new);
         let samples = sample_nodes(context, &all)?;
         let (listed, added) = samples.split_at(old.len());
-        expect_no_clients(added)?;
+        if added.iter().any(shows_clients) {
+            return Err(ClientError::refused(
+                "clients use a node that the list does not have, so its items cannot be replaced",
+            ));
+        }
         let sample = merge(listed);
         let known = match Self::from_requests(context, old, &sample) {
             // Without migration, a change could turn the orphaned keys of an earlier one into stale values.
@@ -235,18 +239,16 @@ pub(super) fn sample_requests(context: &CliContext, nodes: &[Node]) -> ClientRes
     Ok(merge(&sample_nodes(context, nodes)?))
 }
 
-/// Fails if clients use this unlisted node.
-pub(super) fn check_unused(context: &CliContext, node: &Node) -> ClientResult<()> {
-    expect_no_clients(&sample_nodes(context, std::slice::from_ref(node))?)
+/// Whether clients use this unlisted node.
+pub(super) fn has_clients(context: &CliContext, node: &Node) -> ClientResult<bool> {
+    Ok(shows_clients(&sample_requests(
+        context,
+        std::slice::from_ref(node),
+    )?))
 }
 
-fn expect_no_clients(added: &[RequestSample]) -> ClientResult<()> {
-    if added.iter().any(|it| it.count() >= UNLISTED_KEY_COUNT_MIN) {
-        return Err(ClientError::refused(
-            "clients use a node that the list does not have, so its items cannot be replaced",
-        ));
-    }
-    Ok(())
+fn shows_clients(unlisted: &RequestSample) -> bool {
+    unlisted.count() >= UNLISTED_KEY_COUNT_MIN
 }
 
 fn merge(samples: &[RequestSample]) -> RequestSample {

@@ -258,7 +258,8 @@ fn abandoning_keeps_the_migrated_items_of_a_failed_node() {
     let mut cluster = FileCluster::start(&["--copies=s:=dalli"]);
     cluster.stop_join(|join| join.signal(Signal::KILL));
     cluster.servers.remove(1);
-    let before = count(&cluster.servers[0], &cluster.keys);
-    expect(&cluster.servers[0], &["clean"], 1, "abandoning");
-    assert_eq!(count(&cluster.servers[0], &cluster.keys), before);
+    let counts = || [0, 1].map(|index| count(&cluster.servers[index], &cluster.keys));
+    let before = counts();
+    expect(&cluster.servers[0], &["clean"], 1, "withdraw the new list");
+    assert_eq!(counts(), before);
 }

@@ -257,14 +257,12 @@ impl<'p> Rebalance<'p> {
         // The list may still arrive, as through DNS, and clients would then read the migrated items as stale values.
         // The record changes last, so that the next coordinator deletes the rest after an interruption.
         let cas_range = MigrationCasRange::begin(self.options.unix_us, 0).after(record.cas_range);
-        let has_failed_nodes = !self.routes.failover.failed.is_empty();
-        for node in self.reachable() {
-            // Migrated items have taken the place of replicas, which are all that is left of a failed node.
-            if has_failed_nodes && self.routes.is_in_old_list(node) {
-                continue;
+        // Migrated items have taken the place of replicas, so they can be all that is left of a failed node.
+        if self.routes.failover.failed.is_empty() {
+            for node in self.reachable() {
+                let is_migrated = |_: &Self, item: &ListedItem| cas_range.is_migrated(item.cas);
+                self.remove(node, ListFrom::NewListing, is_migrated).await?;
             }
-            let is_migrated = |_: &Self, item: &ListedItem| cas_range.is_migrated(item.cas);
-            self.remove(node, ListFrom::NewListing, is_migrated).await?;
         }
         self.store_on_all(record).await?;
         self.release().await;
