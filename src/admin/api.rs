@@ -81,7 +81,9 @@ fn value(stat: StatValue<'_>) -> Value {
 /// `/api/v1/stats`: `stats` and `stats larder`.
 pub(super) fn stats(state: &AdminState, now: Now) -> Value {
     let daemon = DaemonReport::take(&state.shared, now);
-    let mut larder = object(&[("worker", "workers", "")], |out| daemon.larder(out));
+    let mut larder = object(&[("worker", "workers", "")], |out| {
+        daemon.larder(&state.shared.store, out)
+    });
     let workers = larder.as_object_mut().map(|all| all.remove("workers"));
     json!({
         "phase": state.phase().name(),

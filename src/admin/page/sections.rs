@@ -210,7 +210,7 @@ fn stampede_counters(shared: &Shared, now: Now) -> Section {
         ("wait_misses", "Waits that got no value"),
         ("waiting_clients", "Clients waiting now"),
     ];
-    let stats = report(|out| DaemonReport::take(shared, now).larder(out));
+    let stats = report(|out| DaemonReport::take(shared, now).larder(&shared.store, out));
     let has_rules =
         !shared.store.grace().periods.rules().is_empty() || !shared.wait().rules().is_empty();
     let is_used = has_rules || COUNTERS.iter().any(|(field, _)| stats.number(field) > 0);

@@ -121,7 +121,7 @@ fn write(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>)
         Stats::General => DaemonReport::take(shared, now).general(out),
         Stats::Larder => {
             let daemon = DaemonReport::take(shared, now);
-            daemon.larder(out);
+            daemon.larder(&shared.store, out);
             out.table(&setup(shared, &daemon.config));
         }
         Stats::Settings => DaemonReport::take(shared, now).settings(out),

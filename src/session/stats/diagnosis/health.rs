@@ -46,7 +46,7 @@ fn read_groups(
             "" => daemon.general(out),
             "settings" => daemon.settings(out),
             "larder" => {
-                daemon.larder(out);
+                daemon.larder(&shared.store, out);
                 out.table(&setup(shared, &daemon.config));
             }
             "recent" => out.table(&recent(shared, now)),
