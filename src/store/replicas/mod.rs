@@ -28,7 +28,6 @@ use larder_base::time::Now;
 
 use super::Store;
 use super::api::{HashedKey, Put, PutReply, PutStatus, Upload};
-use super::compress::codec::lz4::Effort;
 use super::item::{self, ItemHeader};
 use super::memory::arena::ItemHandle;
 use super::memory::ids::PageId;
@@ -149,10 +148,7 @@ impl Store {
         compress: Compress,
         now: Now,
     ) -> PutReply {
-        let effort = match compress {
-            Compress::Now => Some(Effort::Thorough),
-            Compress::Later => self.compression.is_memory_short().then_some(Effort::Fast),
-        };
+        let effort = self.effort_for(compress);
         self.compress_and_put(key, put, value, effort, now, |shard, reply| {
             shard.mark_if_stored(key, reply);
         })

@@ -7,7 +7,7 @@ use larder_base::uptime::Uptime;
 use parking_lot::Mutex;
 
 use super::super::Store;
-use super::super::api::{HashedKey, Put, PutMode, PutStatus, Upload};
+use super::super::api::{HashedKey, Put, PutMode, PutReply, PutStatus, Upload};
 use super::super::bulk_load::{ActiveItems, BulkLoad, RoomStep};
 use super::super::clock::IDLE_MAX_S;
 use super::super::flash::{FlashPages, FlashPlace};
@@ -19,6 +19,7 @@ use super::overflow::{Cutoff, Overflow, RecentItems};
 use crate::GraceConfig;
 use crate::flush::prefixes::PrefixSet;
 use crate::index::scan::ScanCursor;
+use crate::replicas::Compress;
 use crate::slot::Exempt;
 
 /// Age in seconds (about a year) that is assumed for a snapshot whose real age is unknown. The age is used to skip all
@@ -267,10 +268,16 @@ impl<'s> Restorer<'s> {
             if !self.admit(&head, &key, now) {
                 continue;
             }
-            let stored = match self.shared.load.is_compressing() {
-                true => self.store.put_compressed(&key, &put, value, now),
-                false => self.store.put(&key, &put, value, now),
-            };
+            let effort = self.store.effort_for(if self.shared.load.is_compressing() {
+                Compress::Now
+            } else {
+                Compress::Later
+            });
+            let settle =
+                |shard: &mut Shard, reply: &PutReply| self.settle(shard, reply, &head, &key);
+            let stored = self
+                .store
+                .compress_and_put(&key, &put, value, effort, now, settle);
             self.finish_item(stored.status, &head, &key, now);
         }
         Some(())
@@ -352,6 +359,19 @@ impl<'s> Restorer<'s> {
         is_current
     }
 
+    /// Must be called under the lock that has stored the item.
+    fn settle(
+        &self,
+        shard: &mut Shard,
+        reply: &PutReply,
+        head: &SnapshotHeader,
+        key: &HashedKey<'_>,
+    ) {
+        if reply.status == PutStatus::Stored {
+            shard.settle(head, key, self.shift.idle_s(head), self.shift.started_at);
+        }
+    }
+
     fn finish_item(
         &mut self,
         status: PutStatus,
@@ -367,11 +387,6 @@ impl<'s> Restorer<'s> {
             self.store
                 .compress_loaded(key, head.value_size as usize, now);
         }
-        let mut shard = self
-            .store
-            .slot(key.hash)
-            .lock_without_flush(Exempt::Restore);
-        shard.settle(head, key, self.shift.idle_s(head), self.shift.started_at);
     }
 
     fn count_refused(&mut self, status: PutStatus) {
@@ -420,8 +435,13 @@ impl<'s> Restorer<'s> {
         if large.left > 0 {
             self.large = Some(large);
         } else if let Some(upload) = large.upload {
-            let status = self.store.finish_upload(upload, now).status;
-            self.finish_item(status, &large.head, &self.store.key(&large.key), now);
+            let key = self.store.key(&large.key);
+            let stored = self.store.finish_upload_by(upload, now, |shard, id| {
+                let reply = shard.finish_upload(id, now)?;
+                self.settle(shard, &reply, &large.head, &key);
+                Ok(reply)
+            });
+            self.finish_item(stored.status, &large.head, &key, now);
         }
         Some(())
     }
