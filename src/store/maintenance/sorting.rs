@@ -166,12 +166,11 @@ impl Shard {
     /// Starts a sort, however few items there are, and gives each class its first step. Otherwise the first clients
     /// could evict sessions before maintenance wakes up.
     pub(crate) fn sort_restored_items(&mut self, now: Now) {
-        self.sorting.arrived_size = self.items.common().memory_per_shard();
-        for _ in self.items.chunk_class_ids() {
-            if self.sort_queues(now).is_done() {
-                break;
-            }
+        let mut sort = self.begin_sort(now);
+        for id in self.items.chunk_class_ids() {
+            self.sort_class(&mut sort, id, now);
         }
+        self.sorting.sort = Some(sort);
     }
 
     /// Runs one step of sorting, if items have arrived.
@@ -180,8 +179,11 @@ impl Shard {
         if self.sorting.arrived_size == 0 && self.sorting.sort.is_none() {
             return Progress::Done;
         }
-        let Some(mut sort) = self.sorting.sort.take().or_else(|| self.begin_sort(now)) else {
-            return Progress::Done;
+        let size_min = self.items.common().memory_per_shard() / ARRIVED_SHARE;
+        let mut sort = match self.sorting.sort.take() {
+            Some(sort) => sort,
+            None if self.sorting.arrived_size >= size_min => self.begin_sort(now),
+            None => return Progress::Done,
         };
         if std::mem::take(&mut self.sorting.arrived_size) > 0 {
             sort.lingers_until = now.uptime().plus_s(LINGER_S);
@@ -203,16 +205,15 @@ impl Shard {
         progress
     }
 
-    fn begin_sort(&self, now: Now) -> Option<Sort> {
-        let size_min = self.items.common().memory_per_shard() / ARRIVED_SHARE;
+    fn begin_sort(&self, now: Now) -> Sort {
         let classes = self.items.classes().chunk_classes();
-        (self.sorting.arrived_size >= size_min).then(|| Sort {
+        Sort {
             queues: classes.with_each([Runs::EMPTY; 3]),
             next: ChunkClassId::FIRST,
             began_at: self.items.tick(now),
             lingers_until: now.uptime(),
             sorted_count: 0,
-        })
+        }
     }
 
     /// The classes take turns, so that all of them soon have old items at their tails.
@@ -222,12 +223,7 @@ impl Shard {
         for _ in 0..sort.queues.len() {
             let id = sort.next;
             sort.next = sort.queues.next_wrapping(id);
-            for (queue, runs) in EVICTION_ORDER.into_iter().zip(&mut sort.queues[id]) {
-                // The policy rotates that queue, and does not care for the last use.
-                if self.policy.keeps() != (Keeps::Permanent { expiring: queue }) {
-                    count += self.items.sort_queue(id, queue, runs, sort.began_at, now);
-                }
-            }
+            count += self.sort_class(sort, id, now);
             if count >= STEP_ITEMS {
                 sort.sorted_count += count as usize;
                 return Progress::More;
@@ -235,6 +231,18 @@ impl Shard {
         }
         sort.sorted_count = 0;
         Progress::Done
+    }
+
+    /// Sorts the next items in each queue of a class, and returns their number.
+    fn sort_class(&mut self, sort: &mut Sort, id: ChunkClassId, now: Now) -> u32 {
+        let mut count = 0;
+        for (queue, runs) in EVICTION_ORDER.into_iter().zip(&mut sort.queues[id]) {
+            // The policy rotates that queue, and does not care for the last use.
+            if self.policy.keeps() != (Keeps::Permanent { expiring: queue }) {
+                count += self.items.sort_queue(id, queue, runs, sort.began_at, now);
+            }
+        }
+        count
     }
 }
 

@@ -4,6 +4,8 @@ use larder_base::time::Now;
 use larder_base::util::random::Random;
 use larder_test_support::scale::everyday_or;
 
+use crate::item::Queue;
+use crate::slot::ShardSlot;
 use crate::snapshot::fuzz::read;
 use crate::tests::{later, noise, run_maintenance, set, store, value};
 use crate::{Delete, LruPolicy, Store, StoreConfig, testing};
@@ -43,6 +45,12 @@ fn write_pages(store: &Store, seconds: std::ops::Range<u32>) {
     }
 }
 
+fn snapshot(store: &Store, now: Now) -> Vec<u8> {
+    let mut walk = store.begin_snapshot(now);
+    while !store.snapshot_step(&mut walk, now) {}
+    store.end_snapshot(walk, now).1
+}
+
 fn configs() -> [StoreConfig; 3] {
     let mut configs = [16; 3].map(testing::config);
     configs[1].lru.segmented = false;
@@ -76,11 +84,8 @@ fn idle_sessions_outlast_old_pages_after_a_snapshot() {
             unix_s: later(0).unix_s,
             ..later(80)
         };
-        let mut walk = old.begin_snapshot(end);
-        while !old.snapshot_step(&mut walk, end) {}
-        let (_, file) = old.end_snapshot(walk, end);
         let store = store(&config);
-        read(&store, &file).unwrap();
+        read(&store, &snapshot(&old, end)).unwrap();
         // Clients can be faster than the first maintenance.
         for number in 0..100 {
             set(
@@ -93,6 +98,22 @@ fn idle_sessions_outlast_old_pages_after_a_snapshot() {
         write_pages(&store, 80..140);
         assert_eq!(lost_sessions(&store, later(140)), 0);
     }
+}
+
+#[test]
+fn a_load_leaves_most_of_the_sorting_to_maintenance() {
+    let old = store(&testing::config(16));
+    for number in 0..20_000 {
+        set(&old, format!("{number:05}").as_bytes(), b"value", later(0));
+    }
+    let new = store(&testing::config(16));
+    read(&new, &snapshot(&old, later(0))).unwrap();
+    let has_unsorted_items = |slot: &ShardSlot| {
+        let items = &slot.inspect().items;
+        let next = |id| items.queues(id).next_unsorted(items.memory(), Queue::Hot);
+        items.chunk_class_ids().any(|id| next(id).is_some())
+    };
+    assert!(new.slots.iter().all(has_unsorted_items));
 }
 
 #[test]
