@@ -99,7 +99,7 @@ fn ctrl_c_stops_the_command_and_returns_to_the_prompt() {
     for (line, running) in [
         ("monitor", "Ctrl-C stops"),
         ("latency --count 10000000", "of 10000000 round trips"),
-        ("bench --duration 1000", "warming up: "),
+        ("bench --yes --duration 1000", "warming up: "),
         ("flush", "[y/N] "),
         ("set k -", "Ctrl-D ends it"),
         ("top", "GETS/S"),

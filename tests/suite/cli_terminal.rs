@@ -1,7 +1,7 @@
-//! `larder` on a narrow terminal.
+//! `larder` on a terminal: narrow output, and the question of `larder bench`.
 
 use crate::support::Server;
-use crate::support::cli::{larder, shell_command};
+use crate::support::cli::{larder, larder_ok, shell_command};
 use crate::support::terminal::Terminal;
 use crate::support::third_party::needs;
 
@@ -41,4 +41,61 @@ fn lines_break_between_words() {
         narrow.split_whitespace().eq(help.split_whitespace()),
         "{narrow}"
     );
+}
+
+const SHORT_BENCH: &str = "bench --connections 1 --keys 10 --requests 10";
+
+/// Runs a short load test on a terminal, and answers its question. Returns whether it has asked, and its exit code.
+fn bench(server: &Server, words: &str, answer: &str) -> (bool, Option<i32>) {
+    let line = format!("{} {SHORT_BENCH} {words}", shell_command());
+    let address = server.address().to_string();
+    let line = format!("{line}; code=$?; echo END; exit $code");
+    let mut terminal = Terminal::run(&line, &[("LARDER_SERVER", &address)]);
+    // The terminal keeps the answer until it is read.
+    terminal.press(&format!("{answer}\r"));
+    let question = format!("evict the items of {address}. Continue? [y/N] ");
+    let has_asked = terminal.expect("END").contains(&question);
+    (has_asked, terminal.wait())
+}
+
+#[test]
+fn bench_asks_before_it_writes_beside_other_items() {
+    needs!("script");
+    let server = Server::start(&[]);
+    let address = server.address().to_string();
+    larder_ok(&address, &["set", "4915550123", "session"]);
+    for words in ["--preload --sets 0", "--cache-aside", "--sets 100"] {
+        assert_eq!(bench(&server, words, ""), (true, Some(1)), "{words}");
+    }
+    assert_eq!(bench(&server, "--sets 0", ""), (false, Some(0)));
+    assert_eq!(server.connect().stat("cmd_set"), 1);
+    assert_eq!(bench(&server, "--preload", "y"), (true, Some(0)));
+    assert_eq!(server.connect().stat("curr_items"), 11);
+    assert_eq!(bench(&server, "--preload", "n"), (true, Some(1)));
+}
+
+#[test]
+fn bench_does_not_ask_a_script() {
+    needs!("script");
+    let server = Server::start(&[]);
+    larder_ok(&server.address().to_string(), &["set", "session", "1"]);
+    for words in ["--yes", "--json", "< /dev/null", "> /dev/null"] {
+        assert_eq!(bench(&server, words, ""), (false, Some(0)), "{words}");
+    }
+}
+
+#[test]
+fn bench_does_not_ask_about_its_own_items_if_it_can_list_them() {
+    needs!("script");
+    for (flags, protocol, can_list) in [
+        (&[][..], "text", true),
+        (&["-X"], "text", false),
+        (&["-B", "binary"], "binary", false),
+    ] {
+        let server = Server::start(flags);
+        let first = format!("--protocol {protocol} --preload --key-size 30");
+        assert_eq!(bench(&server, &first, ""), (false, Some(0)), "{flags:?}");
+        let second = bench(&server, &format!("--protocol {protocol}"), "y");
+        assert_eq!(second, (!can_list, Some(0)), "{flags:?}");
+    }
 }

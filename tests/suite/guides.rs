@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::admin::admin_address;
-use crate::support::cli::LARDER;
+use crate::support::cli::{LARDER, larder_json};
 use crate::support::code_block::{CodeBlock, code_blocks};
 use crate::support::server::free_port;
 use crate::support::third_party::{needs, python, root, run};
@@ -255,6 +255,18 @@ fn the_first_steps_of_the_readme_work() {
     let replies: String = crlf(received);
     let server = Server::start(&[]);
     server.connect().ask(requests, replies);
+}
+
+#[test]
+fn the_load_test_of_the_readme_has_a_limited_rate_and_finds_its_keys() {
+    let readme = std::fs::read_to_string(root().join("README.md")).expect("text");
+    let command = readme.split('`').find(|it| it.starts_with("larder bench"));
+    let words = command.expect("a load test").split(' ').skip(1);
+    let words: Vec<&str> = words.chain(["--duration", "0.2"]).collect();
+    let server = Server::start(&[]);
+    let report = larder_json(&server.address().to_string(), &words);
+    assert_eq!(report["misses"], 0, "{report}");
+    assert!(report["schedule"].is_object(), "{report}");
 }
 
 #[test]

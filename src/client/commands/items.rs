@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
@@ -355,10 +355,7 @@ fn ask_confirmation(context: &CliContext, nodes: &str) -> ClientResult<bool> {
             "flush deletes all items: confirm with --yes, or name a --prefix",
         ));
     }
-    context.progress.clear();
-    write!(io::stderr(), "Delete all items of {nodes}? [y/N] ")?;
-    let answer = context.access.interrupt.read_line()?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    context.confirm(&format!("Delete all items of {nodes}?"))
 }
 
 #[cfg(test)]

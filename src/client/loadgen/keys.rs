@@ -11,6 +11,8 @@ use crate::limits::KEY_SIZE_MAX;
 /// Number of digits at the end of each key that hold its number. This is also the minimum key size.
 pub const KEY_DIGITS: usize = 10;
 
+const KEY_FILLER: u8 = b'k';
+
 /// Maximum number of keys, since key numbers must fit into [`KEY_DIGITS`] digits.
 pub const KEY_COUNT_MAX: u64 = 10_000_000_000;
 
@@ -90,8 +92,17 @@ impl KeySpace {
     /// Appends a key: a filler, then its number.
     pub fn write_key(&self, number: u64, out: &mut Vec<u8>) {
         let filler = self.size(number).0 - KEY_DIGITS;
-        out.resize(out.len() + filler, b'k');
+        out.resize(out.len() + filler, KEY_FILLER);
         out.extend_from_slice(&digits(number));
+    }
+
+    /// Whether a key is from this run, or from one with other options. A key without filler could be an application's
+    /// ID, so it counts only if this run has it too.
+    pub(crate) fn resembles(&self, key: &[u8]) -> bool {
+        number_of(key).is_some_and(|number| match &key[..key.len() - KEY_DIGITS] {
+            [] => number < self.count && self.size(number).0 == KEY_DIGITS,
+            filler => filler.iter().all(|byte| *byte == KEY_FILLER),
+        })
     }
 
     /// Appends a key's value: the last digits of the key's number, then filler. The digits show which key a returned
