@@ -4,6 +4,7 @@
 //! how the examples are written.
 
 mod backups;
+mod beside_memcached;
 mod failover;
 mod pair;
 mod security;
@@ -194,15 +195,22 @@ fn pages() -> Vec<PathBuf> {
 /// Runs the Python examples of a page and compares their results with the comments after them.
 #[track_caller]
 fn run_python_examples(page: &str) {
-    let server = Server::start(&[]);
+    run_python_examples_with(page, &Server::start(&[]), &[]);
+}
+
+/// `server` stands for the one on port 11211.
+#[track_caller]
+fn run_python_examples_with(page: &str, server: &Server, environment: &[(&str, &str)]) {
     let mut blocks = code_blocks(page);
     blocks.retain(|block| block.language == "python");
     let source: String = blocks.into_iter().map(|block| block.text).collect();
     let source = source.replace("11211", &server.address().port().to_string());
-    let (code, text) = run(
-        python().arg(root().join("tests/clients/examples.py")),
-        &source,
-    );
+    let mut python = python();
+    python.arg(root().join("tests/clients/examples.py"));
+    python
+        .env_remove("LARDER_SERVER")
+        .envs(environment.iter().copied());
+    let (code, text) = run(&mut python, &source);
     assert!(
         code == Some(0) && !text.contains("results: 0"),
         "{page}: {text}"
@@ -270,9 +278,10 @@ fn the_load_test_of_the_readme_has_a_limited_rate_and_finds_its_keys() {
 }
 
 #[test]
-fn the_python_example_of_the_readme_works() {
+fn the_python_examples_of_the_first_pages_work() {
     needs!("pymemcache");
     run_python_examples("README.md");
+    run_python_examples("docs/getting-started.md");
 }
 
 /// larderd does not start as root without an account.
