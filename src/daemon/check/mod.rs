@@ -41,7 +41,8 @@ pub(super) fn run(
         errors: Vec::new(),
         caveats: loaded.ignored.clone(),
     };
-    if !systemd::announces_activation(environment) {
+    let binds = !systemd::announces_activation(environment);
+    if binds {
         check_listeners(config, &mut report);
         check_pair(config, &mut report);
     }
@@ -61,15 +62,26 @@ pub(super) fn run(
     paths::check_after_switch(config, user, &mut report);
 
     if !report.errors.is_empty() {
-        Err(report.errors)
-    } else if report.caveats.is_empty() {
-        Ok("The configuration is valid.\n".to_owned())
+        return Err(report.errors);
+    }
+    let mut verdict = if report.caveats.is_empty() {
+        "The configuration is valid.\n".to_owned()
     } else {
-        Ok(format!(
+        format!(
             "The configuration has no errors, but these settings may not work as written (see the warnings): {}\n",
             report.caveats.join(", ")
-        ))
+        )
+    };
+    if binds && uses_default_addresses(config) {
+        verdict += "Without -l, larderd serves only loopback: unlike with memcached, other hosts cannot connect.\n";
     }
+    Ok(verdict)
+}
+
+/// That is no caveat, because the packaged configuration means it. But a memcached.conf means all interfaces by it.
+fn uses_default_addresses(config: &Config) -> bool {
+    let has_port = config.tcp_port != 0 || config.udp_port != 0;
+    has_port && !config.listen_is_explicit()
 }
 
 fn check_listeners(config: &Config, report: &mut CheckReport) {

@@ -140,7 +140,7 @@ fn permissions_are_checked_for_the_user_of_u() {
     // Root can check a unit whose files belong to its own user.
     write(&directory.join("file"), "", 0o600);
     std::os::unix::fs::chown(directory.join("file"), Some(1), None).expect("a new owner");
-    let checked = larderd(directory, "--snapshot DIR/file --check-config");
+    let checked = larderd(directory, "-l 127.0.0.1 --snapshot DIR/file --check-config");
     assert_eq!(checked.stdout, VALID, "{}", checked.stderr);
     let words = format!("{listen} -u root --snapshot DIR/file");
     assert_both_fail(directory, &words, "belongs to another user");
@@ -165,12 +165,32 @@ fn settings_that_may_not_work_are_named_without_failing() {
 }
 
 #[test]
+fn a_configuration_without_an_address_is_said_to_serve_only_loopback() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let directory = directory.path();
+    for (words, is_said) in [
+        ("-m 64", true),
+        ("-p 0 -U 11211", true),
+        ("-l 127.0.0.1", false),
+        ("-l 0.0.0.0", false),
+        ("-s DIR/socket -p 0", false),
+    ] {
+        let checked = larderd(directory, &format!("{words} --check-config"));
+        assert_eq!(checked.code, Some(0), "{words}: {}", checked.stderr);
+        let note = checked.stdout.strip_prefix(VALID).expect(words);
+        assert_eq!(note.contains("only loopback"), is_said, "{words}: {note}");
+    }
+    let activated = [("LISTEN_FDS", "1"), ("LISTEN_FDNAMES", "larderd.socket")];
+    assert_eq!(run(&["--check-config"], &activated).stdout, VALID);
+}
+
+#[test]
 fn the_files_of_a_running_daemon_are_valid_and_stay_untouched() {
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();
     let words = "-u root -t 1 -e DIR/memory --snapshot DIR/snapshot -o ext_path=DIR/flash:64m \
                  --cluster-state DIR/state -s DIR/socket --admin DIR/admin -P DIR/pid";
-    let check = format!("{words} --check-config");
+    let check = format!("{words} -l 127.0.0.1 --check-config");
     assert_eq!(larderd(directory, &check).stdout, VALID);
     assert_eq!(fs::read_dir(directory).expect("a directory").count(), 0);
 

@@ -76,7 +76,11 @@ fn a_node_that_is_not_in_the_pair_exits_with_a_code_that_systemd_retries() {
 
 #[test]
 fn check_config_warns_about_a_missing_health_check() {
-    let flags = ["--pair=127.0.0.1,127.0.0.1:1", "--check-config"];
+    let flags = [
+        "--pair=127.0.0.1,127.0.0.1:1",
+        "-l127.0.0.1",
+        "--check-config",
+    ];
     let checked = run(&flags, &[]);
     assert_eq!(checked.code, Some(0), "{}", checked.stderr);
     assert!(checked.stderr.contains("there is no admin port"));
