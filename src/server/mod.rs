@@ -418,12 +418,10 @@ impl BoundServer {
         let udp_addresses = sockets.udp_addresses();
         let count = config.store.workers;
         let pair = pair_member(&config, &tcp_addresses)?;
-        fit_connection_limit(&mut config)?;
+        let needed_files = fit_connections_to_files(&mut config)?;
         let authenticator = open_authenticator(&config)?;
-        let handshaker_count = match tls {
-            Some(_) => count.div_ceil(WORKERS_PER_HANDSHAKER),
-            None => 0,
-        };
+        let tls_worker_count = if tls.is_some() { count } else { 0 };
+        let handshaker_count = tls_worker_count.div_ceil(WORKERS_PER_HANDSHAKER);
         let registry = Registry::new(count + handshaker_count, config.sampling());
         let (acceptor, acceptor_inbox) =
             Mailbox::new(ACCEPTOR.to_owned()).map_err(StartError::system)?;
@@ -459,6 +457,7 @@ impl BoundServer {
             server: Box::new(Arc::clone(&control)),
             ..Shared::new(config, store, clock, registry, authenticator)
         });
+        *shared.runtime_config.needed_open_files.lock() = needed_files;
         if let Some(cluster) = &mut cluster {
             cluster.publish_first(&shared.endpoint);
         }
@@ -551,17 +550,25 @@ pub(crate) fn check_replication_credentials(config: &Config) -> Result<(), Start
 
 /// Lowers the connection limit if the open file limit is too low for it, and prepares the kernel for that many.
 pub fn fit_connection_limit(config: &mut Config) -> Result<(), StartError> {
+    fit_connections_to_files(config).map(drop)
+}
+
+/// Like [`fit_connection_limit`]. If it lowers the limit, returns the open files that the configured one needs.
+pub(crate) fn fit_connections_to_files(config: &mut Config) -> Result<Option<u64>, StartError> {
     let connections = raise_descriptor_limit(config)?;
+    let spare = spare_descriptors(config);
+    let mut needed_files = None;
     if connections < config.conn_limit {
         log::warn!(
             "the limit of open files (ulimit -n, LimitNOFILE) allows fewer connections than -c  \
              connections={connections} wanted={}",
             config.conn_limit
         );
+        needed_files = Some(spare + u64::from(config.conn_limit));
         config.conn_limit = connections;
     }
-    grow_descriptor_table(spare_descriptors(config) + u64::from(connections));
-    Ok(())
+    grow_descriptor_table(spare + u64::from(connections));
+    Ok(needed_files)
 }
 
 /// Makes the kernel allocate its table of descriptors now. It otherwise doubles the table inside `accept`, and in a

@@ -9,11 +9,12 @@ use std::time::Duration;
 use rustix::net::SendFlags;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
+use crate::support::cli::larder;
 use crate::support::process::{descriptor_count, is_root, test_timeout, wait_until};
 use crate::support::server::{larderd, run};
 use crate::support::third_party::needs;
 use crate::support::tier::skip;
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, path_text, text_file};
 use crate::systemd::StoppedThread;
 
 pub(crate) fn port_of(server: &Server, kind: &str) -> u16 {
@@ -238,6 +239,31 @@ fn as_many_clients_are_served_as_files_may_be_open() {
     let text = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{text}");
     assert!(text.contains("the limit is 200"), "{text}");
+}
+
+#[test]
+fn doctor_names_the_file_limit_while_it_lowers_the_connection_limit() {
+    let config = text_file("-c 300\n");
+    let flags = ["--config", path_text(config.path()), "-t", "1"];
+    let server = Server::start_after(&limit_files("ulimit -n 200"), &flags);
+    let mut witness = server.connect();
+    let served_max = witness.stat("max_connections");
+    let mut clients: Vec<Client> = (5..served_max).map(|_| server.connect()).collect();
+    clients.iter_mut().for_each(Client::sync);
+    let expect_advice = |right: &str, wrong: &str| {
+        let report = larder(&server.address().to_string(), &["doctor", "--json"], b"");
+        let report = String::from_utf8_lossy(&report.stdout);
+        assert!(
+            report.contains(right) && !report.contains(wrong),
+            "{report}"
+        );
+    };
+    expect_advice("LimitNOFILE=512", "raise -c");
+
+    std::fs::write(config.path(), format!("-c {}\n", served_max - 1)).expect("a file");
+    server.signal(Signal::HUP);
+    witness.await_stat("max_connections", |limit| limit < served_max);
+    expect_advice("raise -c", "LimitNOFILE=512");
 }
 
 #[test]

@@ -15,17 +15,28 @@ use crate::stats::recent::RecentCounter::{ConnectionsRefused, Logins, LoginsFail
 fn more_files(metrics: &ServerMetrics) -> Option<Fix> {
     let files_max = metrics.process.as_ref()?.files_max?;
     // Leave headroom for listeners, epoll instances and the log.
-    let wanted = (metrics.general.connections_max + 100).next_power_of_two();
-    (files_max < metrics.general.connections_max).then(|| {
-        fix!(
-            "set {}={wanted} in the systemd unit, or use ulimit -n {wanted}",
-            OpenFiles
-        )
-    })
+    let needed = metrics.general.connections_max + 100;
+    (files_max < metrics.general.connections_max).then(|| set_file_limit(needed))
+}
+
+fn set_file_limit(needed: u64) -> Fix {
+    let wanted = needed.checked_next_power_of_two().unwrap_or(needed);
+    fix!(
+        "set {}={wanted} in the systemd unit, or use ulimit -n {wanted}",
+        OpenFiles
+    )
 }
 
 fn more_connections(metrics: &ServerMetrics) -> Fix {
-    more_files(metrics).unwrap_or_else(|| fix!("raise {}", ConnLimit))
+    let setup = metrics.larder.setup.as_ref();
+    match setup.and_then(|setup| setup.needed_open_files) {
+        // A higher `-c` would not help, and could keep the daemon from starting.
+        Some(needed) => fix!(
+            "the open file limit allows fewer connections than -c; {}",
+            set_file_limit(needed)
+        ),
+        None => more_files(metrics).unwrap_or_else(|| fix!("raise {}", ConnLimit)),
+    }
 }
 
 fn top_host(metrics: &ServerMetrics) -> Option<&TopHost> {

@@ -59,6 +59,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "the highest memory limit that leaves room for the overhead in this host or container",
             ),
             (
+                "needed_open_files",
+                "the open file limit that `-c` needs; absent unless a lower one has reduced `max_connections`",
+            ),
+            (
                 "failed_reload_parts",
                 "what the last reload could not apply: `users`, `admin-token`, `certificates`, `settings` or `cluster`; otherwise `none`",
             ),

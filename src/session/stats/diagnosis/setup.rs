@@ -48,6 +48,7 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
         failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),
         configured_maxbytes: replaced_limit.unwrap_or(config.store.memory_limit),
         advisable_maxbytes: Some(config.advisable_limit(usable_memory("self"))),
+        needed_open_files: *shared.runtime_config.needed_open_files.lock(),
         exposed_address: host.unwrap_or(NONE).to_owned(),
         exposure,
         exposed_udp_port: udp.map(|udp| udp.port.unwrap_or(0)),
