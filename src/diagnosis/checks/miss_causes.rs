@@ -19,8 +19,8 @@ use crate::diagnosis::{ServerMetrics, SlabClassMetrics};
 use crate::report::units::{self, count, duration_words, rounded};
 use crate::stats::failures::FailureKind;
 use crate::stats::recent::RecentCounter::{
-    Evictions, Flushes, GetExpired, GetFlushed, GetMisses, Requests, StoreExpired, StoreNoMemory,
-    StoreTooLarge,
+    self, Evictions, Flushes, GetExpired, GetFlushed, GetMisses, Requests, StoreExpired,
+    StoreNoMemory, StoreTooLarge,
 };
 use crate::store::miss_cause::MissCause;
 
@@ -374,7 +374,7 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
         return stampede(key);
     }
     if is_most(metrics.events[GetExpired].recent) {
-        if let Some(explanation) = past_dates(metrics, metrics.events[GetExpired].recent as f64) {
+        if let Some(explanation) = past_dates(metrics, mean_rate(metrics, GetExpired)) {
             return explanation;
         }
         let share = percent(metrics.events[GetExpired].recent, misses);
@@ -598,13 +598,19 @@ pub(super) fn fix_for_frozen_pages(metrics: &ServerMetrics) -> Option<Fix> {
     }
 }
 
-/// Explains this many recent misses if expiries in the past account for most of them. The TTLs of the sets do not show
-/// those of touches, and the advice to lengthen them would be the opposite of the fix.
-fn past_dates(metrics: &ServerMetrics, misses: f64) -> Option<Explanation> {
-    let expired = &metrics.events[StoreExpired];
-    let is_most = metrics.has_expired_stores == Some(true) && 2.0 * expired.recent as f64 >= misses;
+/// Events per second over the last few minutes.
+fn mean_rate(metrics: &ServerMetrics, counter: RecentCounter) -> f64 {
+    metrics.events[counter].recent as f64 / metrics.period_s.max(1) as f64
+}
+
+/// Explains this rate of misses if expiries in the past account for most of it. The TTLs of the sets do not show those
+/// of touches, and the advice to lengthen them would be the opposite of the fix.
+fn past_dates(metrics: &ServerMetrics, misses_per_s: f64) -> Option<Explanation> {
+    // The mean lags when the mistake begins, and the current rate ends before its misses do.
+    let expired_per_s = mean_rate(metrics, StoreExpired).max(metrics.expired_stores_per_s);
+    let is_most = metrics.has_expired_stores == Some(true) && 2.0 * expired_per_s >= misses_per_s;
     is_most.then(|| {
-        let client = super::latest_sender(expired);
+        let client = super::latest_sender(&metrics.events[StoreExpired]);
         let seen = format!("many items are given an expiry in the past{client}");
         CauseKind::Loss.with(seen, past_expiry_fix())
     })
@@ -620,7 +626,7 @@ fn expiry(metrics: &ServerMetrics, group: &KeyGroup) -> Explanation {
             past_expiry_fix(),
         );
     }
-    if let Some(explanation) = past_dates(metrics, now.misses * metrics.period_s as f64) {
+    if let Some(explanation) = past_dates(metrics, now.misses) {
         return explanation;
     }
     let seen = format!(

@@ -96,6 +96,8 @@ pub(crate) struct ServerMetrics {
     pub(crate) recent_touch_hits: u64,
     /// Whether any of the recent `store_expired` come from recent requests. Release 0.11.0 leaves out all touches.
     pub(crate) has_expired_stores: Option<bool>,
+    /// The rate of `store_expired` in the window of `traffic`. Zero before release 0.13.0.
+    pub(crate) expired_stores_per_s: f64,
     pub(crate) get_p99_us: Option<u64>,
     pub(crate) trends: Trends,
     pub(crate) command_changes: Vec<CommandChange>,
@@ -148,6 +150,7 @@ impl ServerMetrics {
             events: recent.events.with_totals(&totals),
             recent_touch_hits: recent.touch_hits,
             has_expired_stores: recent.has_expired_stores,
+            expired_stores_per_s: recent.expired_stores_per_s,
             get_p99_us: recent.get_p99_us,
             trends: recent.trends,
             command_changes: recent.command_changes,

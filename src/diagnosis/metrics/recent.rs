@@ -29,6 +29,8 @@ stats_table! {
         touch_hits: u64,
         /// Whether a value was given an expiry in the past. `store_expired` counts it only once it is freed.
         has_expired_stores: Option<bool>,
+        /// The rate of `store_expired` in the window of `traffic`.
+        expired_stores_per_s: f64,
         /// Absent if there were too few gets.
         get_p99_us: Option<u64>,
         pressure: Option<PressureMetrics> = "",

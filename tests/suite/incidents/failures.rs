@@ -114,6 +114,36 @@ fn sessions_that_are_renewed_with_a_ttl_above_30_days_are_a_warning() {
 }
 
 #[test]
+fn longer_ttls_are_not_advised_in_the_first_minutes_of_such_renewals() {
+    larder_test_support::long_running!();
+    let mut site = Site::start(&[]);
+    let visit = |site: &mut Site, ttl_s: u32| {
+        for number in 0..200 {
+            let key = format!("session:{number}");
+            if site.client.list(&format!("gat {ttl_s} {key}")).is_empty() {
+                let request = format!("set {key} 0 1800 1\r\n1\r\n");
+                site.client.ask(request, "STORED\r\n");
+            }
+        }
+    };
+    let mut is_named = false;
+    for round in 0..50 {
+        let is_wrong = round >= 40;
+        for _ in 0..2 {
+            visit(&mut site, if is_wrong { 5_184_000 } else { 1800 });
+        }
+        site.pass_ten_seconds();
+        if is_wrong {
+            let report = site.doctor(&["--json"]).stdout;
+            let report = String::from_utf8_lossy(&report);
+            assert!(!report.contains("longer TTLs"), "{round}: {report}");
+            is_named |= report.contains("given an expiry in the past");
+        }
+    }
+    assert!(is_named);
+}
+
+#[test]
 fn counters_that_are_created_with_a_ttl_above_30_days_are_a_warning() {
     let mut site = Site::start(&[]);
     site.expect_cause(&["already expired", "from 127.0.0.1"], |site| {

@@ -20,7 +20,7 @@ use crate::store::miss_cause::MissCause;
 
 /// The recent window consists of the current step and the four before it.
 const STEP_S: u32 = 10;
-const RECENT_S: u32 = 4 * STEP_S;
+pub(crate) const RECENT_S: u32 = 4 * STEP_S;
 
 /// Older samples are kept in periods of five minutes: the current one and the eleven before it.
 const PERIOD_S: u32 = 300;

@@ -6,6 +6,7 @@ use crate::auth::Permission;
 use crate::config::Config;
 use crate::diagnosis::metrics::failures::FailureMetrics;
 use crate::diagnosis::metrics::recent::{EventCounts, Events, RecentStats, TrafficStats};
+use crate::diagnosis::metrics::traffic::prefixes::RECENT_S;
 use crate::session::Shared;
 use crate::session::request_context::RequestContext;
 use crate::stats::recent::{RecentCounter, RecentCounts};
@@ -73,6 +74,8 @@ pub(crate) fn recent(shared: &Shared, now: Now) -> RecentStats {
     let report = counts.report();
     let has_expired_stores = latest_expired_store(shared)
         .is_some_and(|(stored_s, _)| now.uptime_s.saturating_sub(stored_s) <= report.period_s);
+    let short = counts.report_last(RECENT_S);
+    let expired_stores = short.counts[RecentCounter::StoreExpired as usize];
     RecentStats {
         period_s: report.period_s.into(),
         events: Events(RecentCounter::ALL.map(|counter| EventCounts {
@@ -81,6 +84,7 @@ pub(crate) fn recent(shared: &Shared, now: Now) -> RecentStats {
             ..client_of(counter, shared, &counts)
         })),
         has_expired_stores: Some(has_expired_stores),
+        expired_stores_per_s: expired_stores as f64 / f64::from(short.period_s.max(1)),
         get_p99_us: report.get_p99_ns.map(|ns| ns.div_ceil(1000)),
         flushes: shared.prefix_flushes.lock().total(now.uptime_s),
         ..collected
