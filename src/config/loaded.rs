@@ -17,6 +17,16 @@ pub struct LoadedConfig {
     pub(super) discarded: Vec<DiscardedOptions>,
     /// The source of each setting, indexed by its position in the settings table.
     pub(super) sources: Vec<SettingSource>,
+    /// What the configuration file alone has set.
+    pub(crate) file_settings: Vec<FileSetting>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct FileSetting {
+    /// The position in the settings table.
+    index: usize,
+    value: String,
+    line: SettingSource,
 }
 
 impl LoadedConfig {
@@ -26,6 +36,36 @@ impl LoadedConfig {
 
     pub fn is_given(&self, name: &str) -> bool {
         flags::by_name(name).is_some_and(|(index, _)| self.sources[index] != SettingSource::Default)
+    }
+
+    /// Must be called after the file has been applied, and before the other sources are.
+    pub(super) fn record_file_settings(&mut self) {
+        for (index, setting) in flags::all().enumerate() {
+            if matches!(self.sources[index], SettingSource::File { .. }) {
+                self.file_settings.push(FileSetting {
+                    index,
+                    value: (setting.show)(&self.config),
+                    line: self.sources[index].clone(),
+                });
+            }
+        }
+    }
+
+    /// Warns of each setting that the file has changed since it was `earlier`, if another source overrides the change.
+    pub(crate) fn overridden_edits(&self, earlier: &[FileSetting]) -> Vec<String> {
+        let warning = |FileSetting { index, value, line }: &FileSetting| {
+            let setting = flags::all().nth(*index)?;
+            let winner = &self.sources[*index];
+            let is_overridden = winner != line && (setting.show)(&self.config) != *value;
+            let is_edited = !earlier
+                .iter()
+                .any(|it| it.index == *index && it.value == *value);
+            let name = setting.name;
+            (is_overridden && is_edited).then(|| {
+                format!("changed setting is overridden  name={name} line={line} by={winner}")
+            })
+        };
+        self.file_settings.iter().filter_map(warning).collect()
     }
 
     /// Returns whether the setting comes from one of memcached's own files: `memcached.conf`, `memcached_NAME.conf` or

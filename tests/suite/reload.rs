@@ -299,3 +299,34 @@ fn a_reload_reports_the_result_of_the_running_daemon() {
         assert_eq!(reload_in_unit(&server, &unit).is_ok(), is_applied, "{text}");
     }
 }
+
+#[test]
+fn a_reload_logs_an_edit_that_another_source_overrides() {
+    let unedited = "memory-limit 8\nconn-limit 50\n";
+    let config = text_file(unedited);
+    let path = path_text(config.path());
+    let flags = ["--config", path, "-v", "-m", "16"];
+    let server = Server::start_with(&flags, &[("LARDER_CONN_LIMIT", "100")]);
+    let memory = format!("name=memory-limit line={path}:1 by=command line");
+    let connections = format!("name=conn-limit line={path}:2 by=environment LARDER_CONN_LIMIT");
+    for (text, expected) in [
+        (unedited, &[][..]),
+        ("# moved\nmemory-limit 8m\nmax-item-size 2m\n", &[]),
+        (
+            "memory-limit 32\nconn-limit 50\nmax-item-size 2m\n",
+            &[&*memory],
+        ),
+        (
+            "memory-limit 16\nconn-limit 60\nmax-item-size 2m\n",
+            &[&*connections],
+        ),
+    ] {
+        let before = server.log().len();
+        fs::write(path, text).expect("a file");
+        assert_eq!(reload(&server), Ok(()), "{text}");
+        let log = server.log();
+        let lines = log[before..].lines();
+        let logged = lines.filter_map(|line| Some(line.split_once("is overridden  ")?.1));
+        assert_eq!(logged.collect::<Vec<_>>(), expected, "{log}");
+    }
+}

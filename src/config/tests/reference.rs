@@ -195,8 +195,9 @@ may provide, such as a resource limit, a port below 1024, a permission or a dire
 
 On SIGHUP, which `systemctl reload larderd` sends, `larderd` reads the configuration file again. It applies the settings
 that are marked as reloadable below, and keeps its items and connections. If you have changed any other setting,
-`larderd` logs that the change needs a restart. A setting that was changed by a command, such as `cache_memlimit`, keeps
-that value unless you have also changed it in the file.
+`larderd` logs that the change needs a restart. It also logs a change that the environment or the command line
+overrides. A setting that was changed by a command, such as `cache_memlimit`, keeps that value unless you have also
+changed it in the file.
 
 A reload also reads the users file, the certificates and the other files whose descriptions mention SIGHUP. If one of
 them is invalid, the others still apply, and `systemctl reload` fails. The reload also fails if a value cannot be
