@@ -43,6 +43,18 @@ fn lines_break_between_words() {
     );
 }
 
+#[test]
+fn top_shows_what_a_trial_compares_in_80_columns() {
+    needs!("script");
+    let server = Server::start(&[]);
+    let address = server.address().to_string();
+    let text = on_terminal(&address, 80, "top --count 1 --interval 0.01");
+    let titles = text.lines().find(|line| line.contains("GETS/S"));
+    for title in ["ITEMS", "MEMORY", "EVICTIONS/S"] {
+        assert!(titles.is_some_and(|line| line.contains(title)), "{text}");
+    }
+}
+
 const SHORT_BENCH: &str = "bench --connections 1 --keys 10 --requests 10";
 
 /// Runs a short load test on a terminal, and answers its question. Returns whether it has asked, and its exit code.
