@@ -193,7 +193,7 @@ impl FigureKind {
         let text = match self {
             _ if value.is_empty() => return None,
             Self::Word | Self::Number | Self::Link => plain(),
-            Self::Band => value.replace('_', " "),
+            Self::Band => value.replace("below_", "up to "),
             Self::Key | Self::Prefix => key_word(&decoded()).into_owned(),
             // Use the form that `client kill` accepts.
             Self::Address => value.strip_prefix("tcp:").unwrap_or(value).to_owned(),

@@ -37,7 +37,8 @@ pub struct Sampling {
 }
 
 named_enum! {
-    /// Remaining time to live of an item.
+    /// Remaining time to live of an item. Despite its released name, a range includes its upper bound. Otherwise an
+    /// item with a round TTL, such as an hour, would be stored in one range and spend its life in another.
     pub enum TtlBucket {
         /// Never expires.
         None = "none",
@@ -53,11 +54,11 @@ impl TtlBucket {
     pub const fn of(ttl_s: Option<u32>) -> Self {
         match ttl_s {
             None => Self::None,
-            Some(0..60) => Self::Minute,
-            Some(60..600) => Self::TenMinutes,
-            Some(600..3600) => Self::Hour,
-            Some(3600..86_400) => Self::Day,
-            Some(86_400..) => Self::Longer,
+            Some(0..=60) => Self::Minute,
+            Some(61..=600) => Self::TenMinutes,
+            Some(601..=3600) => Self::Hour,
+            Some(3601..=86_400) => Self::Day,
+            Some(86_401..) => Self::Longer,
         }
     }
 }
@@ -470,16 +471,18 @@ mod tests {
     }
 
     #[test]
-    fn ttl_buckets_match_their_names() {
+    fn ttl_buckets_include_their_upper_bounds() {
         for (ttl_s, name) in [
             (None, "none"),
             (Some(0), "below_1m"),
-            (Some(59), "below_1m"),
-            (Some(60), "below_10m"),
-            (Some(600), "below_1h"),
-            (Some(3600), "below_1d"),
-            (Some(86_399), "below_1d"),
-            (Some(86_400), "longer"),
+            (Some(60), "below_1m"),
+            (Some(61), "below_10m"),
+            (Some(600), "below_10m"),
+            (Some(601), "below_1h"),
+            (Some(3600), "below_1h"),
+            (Some(3601), "below_1d"),
+            (Some(86_400), "below_1d"),
+            (Some(86_401), "longer"),
         ] {
             assert_eq!(TtlBucket::of(ttl_s).name(), name);
         }

@@ -124,14 +124,14 @@ fn rates_are_extrapolated_from_sampled_requests() {
     let seen = report(&mut sampled.client(2), "hotkeys");
     let rate: f64 = seen["key:1:requests_per_s"].parse().unwrap();
     assert!((1900.0..=2100.0).contains(&rate), "{rate}");
-    let hits: u64 = report(&mut sampled.client(2), "ttl")["below_10m:hits"]
+    let hits: u64 = report(&mut sampled.client(2), "ttl")["below_1m:hits"]
         .parse()
         .unwrap();
     assert!((19_000..=21_000).contains(&hits), "{hits}");
     let seen = report(&mut blind.client(2), "hotkeys");
     assert_eq!((&*seen["sampled_one_in"], &*seen["samples"]), ("0", "0"));
     assert!(!seen.contains_key("key:1:key"));
-    assert_eq!(report(&mut blind.client(2), "ttl")["below_10m:hits"], "0");
+    assert_eq!(report(&mut blind.client(2), "ttl")["below_1m:hits"], "0");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn binary_keys_are_encoded_and_reports_are_limited() {
 fn hits_and_sets_are_counted_by_ttl() {
     let server = server(1);
     let mut client = server.client(1);
-    for (key, exptime) in [("a", 0), ("b", 59), ("c", 60), ("d", 3599), ("e", 90_000)] {
+    for (key, exptime) in [("a", 0), ("b", 60), ("c", 61), ("d", 3600), ("e", 90_000)] {
         client.request(&format!("set {key} 0 {exptime} 100\r\n{:0>100}\r\n", ""));
     }
     // Append keeps the expiry.
