@@ -42,13 +42,10 @@ for section in 1 5 8; do
     put "manual/share/man/man$section" "$generated"/*."$section"
 done
 doc=manual/share/doc/larder
-put $doc README.md CHANGELOG.md UPGRADE-NOTES.md
 put $doc/grafana packaging/grafana/larder.json
 put $doc/prometheus packaging/prometheus/larder.rules.yml
-# Running an example leaves files beside it, so these patterns name what belongs to it.
-for file in docs/*.md docs/reference/*.md docs/development/*.md docs/images/*.* docs/examples/*.* docs/examples/django/*.py \
-    docs/examples/django/shop/*.py docs/examples/express/*.js docs/examples/flask/*.py docs/examples/php/*.php \
-    docs/examples/python/*.py docs/examples/rails/*.rb; do
+manual=$(packaging/manual-files.sh)
+for file in $manual; do
     put_as "$doc/$file" "$file"
 done
 packaging/notices.sh > "$stage/$doc/THIRD-PARTY-NOTICES"
