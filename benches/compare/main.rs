@@ -1,5 +1,5 @@
-//! Comparison of memcached and larderd: CPU time per request and throughput, latency at a fixed rate, memory per item
-//! and per connection, real values in a full cache, the cost of a replicated pair, and the goals at production size.
+//! Comparison of memcached and larderd: CPU time per request and throughput, memory per item and per connection, real
+//! values in a full cache, the cost of a replicated pair, and the goals at production size.
 //! `make figures` selects the rows of `docs/performance.md`.
 //!
 //! Both servers run at the same time and get load alternately (A B B A), so that a slow phase of the
@@ -13,7 +13,6 @@ mod client;
 mod cpu;
 mod dataset;
 mod density;
-mod flash;
 mod full_cache;
 mod idle;
 #[path = "../load/mod.rs"]
@@ -23,7 +22,6 @@ mod options;
 mod pair;
 mod scale;
 mod statistics;
-mod tails;
 mod tls;
 mod valkey;
 mod values;
@@ -54,12 +52,6 @@ fn compare(arguments: &[String]) -> io::Result<()> {
     }
     if options.replication {
         pair::compare(&options)?;
-    }
-    if options.flash {
-        flash::compare(&options, &cores)?;
-    }
-    if options.tails {
-        tails::compare(&options, &cores)?;
     }
     if options.density {
         density::compare(&options, &cores)?;

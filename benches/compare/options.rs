@@ -33,8 +33,6 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --no-cpu        leave out CPU time with free memory
   --no-replication
                   leave out the rows named `replicated`: CPU time of a pair and of HAProxy
-  --no-flash      leave out values on flash
-  --no-tails      leave out latency at a fixed rate
   --no-density    leave out items per memory, and idle connections
   --no-values     leave out real values in a full cache
   --no-snapshot   leave out the snapshot of `large fill`, which takes most of its time. larderd
@@ -80,8 +78,6 @@ pub(crate) struct Options {
     pub(crate) full_cache: bool,
     pub(crate) cpu: bool,
     pub(crate) replication: bool,
-    pub(crate) flash: bool,
-    pub(crate) tails: bool,
     pub(crate) density: bool,
     pub(crate) scale: bool,
     pub(crate) snapshot: bool,
@@ -111,8 +107,6 @@ impl Options {
             full_cache: PathBuf::from(VALUES).exists(),
             cpu: true,
             replication: true,
-            flash: true,
-            tails: true,
             density: true,
             scale: !quick,
             snapshot: true,
@@ -141,8 +135,6 @@ impl Options {
                 "--no-full-cache" => options.full_cache = false,
                 "--no-cpu" => options.cpu = false,
                 "--no-replication" => options.replication = false,
-                "--no-flash" => options.flash = false,
-                "--no-tails" => options.tails = false,
                 "--no-density" => options.density = false,
                 "--no-snapshot" => options.snapshot = false,
                 "--no-scale" => options.scale = false,
