@@ -7,7 +7,7 @@ TRACE_FILE = $(if $(filter twitter,$(TRACE)),$(TWITTER_TRACE),$(TRACE))
 # Values of web applications, for `make compare`.
 VALUES = target/values
 
-.PHONY: check-instructions check-hit-ratios bench figures compare hit-ratio probe
+.PHONY: check-instructions check-hit-ratios figures compare hit-ratio probe
 
 ##@ Benchmarks:
 
@@ -17,9 +17,6 @@ check-instructions: ## Compare instructions per request with benches/instruction
 
 check-hit-ratios: ## Compare hit ratios with benches/hit_ratio/recorded.txt, and with an exact LRU cache
 	$(CARGO) run --locked --release --example recorded_hit_ratios -- $(ARGS)
-
-bench: ## Benchmark store, protocols and sessions in process
-	$(CARGO) bench --locked --bench store --bench protocol --bench session
 
 figures: ## Print the tables of docs/performance.md, and draw the README's chart; PEER=FILE and VALKEY=FILE select the other servers
 	mkdir -p target

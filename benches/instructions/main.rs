@@ -1,8 +1,8 @@
 //! Instructions per key of each kind of request, compared with `instructions.txt`:
 //! `make check-instructions`.
 //!
-//! valgrind's callgrind counts them, so the result does not depend on the load of the machine. As in
-//! `session.rs`, requests run in process against a session, here with a fixed hash seed. Each row runs 2
+//! valgrind's callgrind counts them, so the result does not depend on the load of the machine.
+//! Requests run in process against a session, here with a fixed hash seed. Each row runs 2
 //! times and then 6 times; a quarter of the difference is the cost of the row without one-time work.
 //! Those rows have free memory. The rows of `full_cache.rs` evict and compress.
 //!
@@ -16,7 +16,6 @@ use std::hint::black_box;
 use std::io::{self, Write};
 use std::process::{Child, Command, ExitCode, Stdio};
 
-#[path = "../conversation/mod.rs"]
 mod conversation;
 mod full_cache;
 #[path = "../hit_ratio/mix_values.rs"]

@@ -1,4 +1,4 @@
-//! Prepared requests and a session in process, for `session.rs` (time) and `instructions/main.rs`.
+//! Prepared requests and a session in process.
 
 use std::io;
 use std::sync::Arc;
