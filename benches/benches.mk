@@ -1,6 +1,5 @@
 # The benchmarks, and the two guards of speed and hit ratio. Included by the Makefile.
 
-SEGCACHE = target/segcache/release/segcache_trace
 # Requests to a cache of Twitter, for `make hit-ratio TRACE=twitter`.
 TWITTER_TRACE = target/traces/twitter_cluster52.csv
 TRACE_FILE = $(if $(filter twitter,$(TRACE)),$(TWITTER_TRACE),$(TRACE))
@@ -24,15 +23,15 @@ figures: ## Print the tables of docs/performance.md, and draw the README's chart
 	python3 -B benches/chart.py target/figures.md > target/gain.svg
 	mv target/gain.svg docs/images/gain.svg
 	$(MAKE) --no-print-directory hit-ratio TRACE= ARGS=--turnover
-	$(MAKE) --no-print-directory hit-ratio TRACE=twitter SEGCACHE= ARGS=
+	$(MAKE) --no-print-directory hit-ratio TRACE=twitter ARGS=
 
 compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Valkey; PEER=FILE and VALKEY=FILE select them
 	@$(INSTALL) valgrind
 	PEER="$(PEER)" VALKEY="$(VALKEY)" $(CARGO) bench --locked --bench compare -- $(ARGS)
 
-hit-ratio: $(if $(TRACE),$(if $(filter --simulate,$(ARGS)),,$(SEGCACHE)) $(filter $(TWITTER_TRACE),$(TRACE_FILE)))
+hit-ratio: $(filter $(TWITTER_TRACE),$(TRACE_FILE))
 hit-ratio: ## Compare hit ratio and lost sessions in equal memory; ARGS=--recorded only checks the recorded ratios, TRACE=twitter sends real requests, otherwise PEER=FILE must be a debug build of memcached
-	PEER="$(PEER)" TRACE="$(TRACE_FILE)" SEGCACHE="$(SEGCACHE)" $(CARGO) bench --locked --bench hit_ratio -- $(ARGS)
+	PEER="$(PEER)" TRACE="$(TRACE_FILE)" $(CARGO) bench --locked --bench hit_ratio -- $(ARGS)
 
 probe: deps ## Compare the longest delay that one client can cause others
 	PEER="$(PEER)" $(CARGO) bench --locked --bench probe -- $(ARGS)
@@ -40,11 +39,6 @@ probe: deps ## Compare the longest delay that one client can cause others
 $(VALUES)/.ready: benches/compare/values.py $(VENV)/.ready
 	mkdir -p $(@D)
 	$(VENV)/bin/python $< $(@D)
-	@touch $@
-
-# Replays a trace against Segcache.
-$(SEGCACHE): $(wildcard benches/segcache/Cargo.* benches/segcache/src/*.rs) benches/hit_ratio/replay.rs benches/hit_ratio/trace.rs
-	$(CARGO) build --quiet --release --locked --manifest-path benches/segcache/Cargo.toml --target-dir target/segcache
 	@touch $@
 
 # Ten million requests to cluster 52 of Twitter (CC BY 4.0). The source distribution of libcachesim has them.

@@ -79,7 +79,7 @@ Without TRACE, memcached and larderd get synthetic requests:
   --seed N        seed of the requests in that table (default 1)
   --turnover      only caches that are replaced at full speed, in real time, with fixed settings
 
-With TRACE, larderd, Segcache and memcached get the requests of a real cache:
+With TRACE, larderd and memcached get the requests of a real cache:
   --quick         few requests, to test the benchmark; the results mean nothing
   --requests N    requests per run; the first 30 % are warm-up (default 10000000)
   --memory N      run with limits from a quarter of this size to 1.5 times as much, in MiB (default 64)
@@ -94,7 +94,6 @@ environment:
   LARDERD         the larderd to compare (default: this build)
   TRACE           `twitter`: a cache of Twitter, downloaded to target/traces (80 MB, CC BY 4.0).
                   Or a file with lines of time in seconds, key and value size, such as `0, 17, 737`
-  SEGCACHE        the program of benches/segcache; empty: without Segcache
   UPDATE_GENERATED  record the hit ratios of the first table";
 
 /// Runs of larderd per row: one with the memory of the peer, the others near its hit ratio.
@@ -245,14 +244,10 @@ impl Options {
             ));
         }
         // The memory of other caches cannot be compared with a limit.
-        let (larderd, peer, segcache) = if self.simulate {
-            (None, None, None)
+        let (larderd, peer) = if self.simulate {
+            (None, None)
         } else {
-            (
-                Some(self.larderd.clone()),
-                Some(self.peer.clone()),
-                given("SEGCACHE"),
-            )
+            (Some(self.larderd.clone()), Some(self.peer.clone()))
         };
         let name = trace.file_name().unwrap_or_default().display();
         let target = format!("hit-ratio TRACE={name}");
@@ -266,7 +261,6 @@ impl Options {
             larderd,
             clock: self.clock,
             peer,
-            segcache,
             flags: self.flags.clone(),
         };
         table.print()

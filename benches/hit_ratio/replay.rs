@@ -1,7 +1,5 @@
 //! Cache-aside clients: they request items, and store what was missing. All caches get the same requests in the same
 //! order.
-//!
-//! Uses the standard library only, because `benches/segcache` includes this file.
 
 use std::io::{self, Write};
 

@@ -1,7 +1,5 @@
 //! Requests of a real cache, from a file with lines of time in seconds, key and value size, such as
 //! `0, 13053225291711363978, 737`. Further columns and lines with `#` are ignored.
-//!
-//! Uses the standard library only, because `benches/segcache` includes this file.
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};

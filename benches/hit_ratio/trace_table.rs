@@ -1,14 +1,13 @@
-//! Hit ratio of a trace by real memory, and memory for equal hits: larderd's store, Segcache and memcached.
+//! Hit ratio of a trace by real memory, and memory for equal hits: larderd and memcached.
 //!
 //! Each runs with several memory limits. The tables interpolate between the results by the memory that was really used:
-//! the resident memory of the whole daemon, or what Segcache, a library, added to its process.
+//! the resident memory of the whole daemon.
 //!
 //! The daemons run as anyone would start them, with their default number of workers and in real time. Only compression
 //! is off, because a trace has no values.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::thread;
 
 use larder::process_facts::resident_size;
@@ -44,8 +43,6 @@ pub(crate) struct TraceTable {
     pub(crate) clock: Clock,
     /// memcached.
     pub(crate) peer: Option<PathBuf>,
-    /// The program of `benches/segcache`.
-    pub(crate) segcache: Option<PathBuf>,
     /// One row of larder for each.
     pub(crate) flags: Vec<String>,
 }
@@ -56,10 +53,6 @@ impl TraceTable {
         if let Some(peer) = &self.peer {
             let run = |limit| self.run_daemon(peer, "", limit);
             rows.push(self.measure("memcached", run)?);
-        }
-        if let Some(program) = &self.segcache {
-            let run = |limit| self.run_segcache(program, limit);
-            rows.push(self.measure("Segcache", run)?);
         }
         let first_larder = rows.len();
         for flags in &self.flags {
@@ -156,16 +149,6 @@ impl TraceTable {
         Ok((outcome, u64::from(limit_mib) << 20))
     }
 
-    fn run_segcache(&self, program: &Path, limit_mib: u32) -> io::Result<(Outcome, u64)> {
-        let output = Command::new(program)
-            .arg(&self.trace.path)
-            .args([self.trace.requests.to_string(), limit_mib.to_string()])
-            .stderr(Stdio::inherit())
-            .output()?;
-        parse_outcome(&String::from_utf8_lossy(&output.stdout))
-            .ok_or_else(|| io::Error::other(format!("{}: {}", program.display(), output.status)))
-    }
-
     fn print_head(&self, title: &str, first_column: &str) -> io::Result<()> {
         let mut out = io::stdout();
         write!(out, "\n{title}\n\n| {first_column} |")?;
@@ -183,14 +166,4 @@ impl TraceTable {
         });
         writeln!(io::stdout(), "| {name} | {} |", cells.join(" | "))
     }
-}
-
-/// Parses what the program of `benches/segcache` prints.
-fn parse_outcome(text: &str) -> Option<(Outcome, u64)> {
-    let mut words = text.split_whitespace();
-    let outcome = Outcome {
-        hit_ratio: words.next()?.parse().ok()?,
-        byte_hit_ratio: words.next()?.parse().ok()?,
-    };
-    Some((outcome, words.next()?.parse().ok()?))
 }
