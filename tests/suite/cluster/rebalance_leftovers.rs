@@ -8,6 +8,7 @@ use tempfile::NamedTempFile;
 
 use super::rebalance::{RunningChange, await_nodes, cluster, count, fill, name, node};
 use crate::support::cli::larder;
+use crate::support::process::wait_until;
 use crate::support::server::free_port;
 use crate::support::{Server, text_file};
 
@@ -15,6 +16,8 @@ use crate::support::{Server, text_file};
 const RULES: Rules = Rules::Gomemcache;
 
 const NAMED: [&str; 2] = ["--placement=gomemcache", "--refresh=0.1"];
+
+const REPLICATED: &str = "--copies=key=gomemcache";
 
 fn entry(port: u16) -> String {
     format!("127.0.0.1|127.0.0.1|{port}")
@@ -38,6 +41,17 @@ fn expect(server: &Server, words: &[&str], code: i32, message: &str) {
     assert!(errors.contains(message), "{errors}");
 }
 
+fn start_with_file(
+    start: fn(&[&str]) -> Server,
+    port: u16,
+    file: &NamedTempFile,
+    flags: &[&str],
+) -> Server {
+    let port = format!("-p{port}");
+    let source = format!("--cluster-file={}", file.path().display());
+    start(&[&["-l127.0.0.1", &port, "-U0", &source], flags].concat())
+}
+
 /// Two listed nodes with items and a new node, each with its own list file.
 struct FileCluster {
     servers: Vec<Server>,
@@ -49,11 +63,8 @@ impl FileCluster {
     fn start(flags: &[&str]) -> Self {
         let ports = [(); 3].map(|()| free_port());
         let files = ports.map(|_| text_file(&list(1, &ports[..2])));
-        let start = |(port, file): (&u16, &NamedTempFile)| {
-            let port = format!("-p{port}");
-            let source = format!("--cluster-file={}", file.path().display());
-            Server::start_bare(&[&["-l127.0.0.1", &port, "-U0", &source], flags].concat())
-        };
+        let start =
+            |(port, file): (&u16, _)| start_with_file(Server::start_bare, *port, file, flags);
         let servers: Vec<_> = ports.iter().zip(&files).map(start).collect();
         let keys = fill(RULES, &[&servers[0], &servers[1]], "key", 300);
         Self {
@@ -65,17 +76,29 @@ impl FileCluster {
 
     /// Runs the join, calls `stop` when it asks for the new list, and returns what it prints afterwards.
     fn stop_join(&self, stop: impl FnOnce(&RunningChange)) -> String {
-        let join = ["join", &node(&self.servers[2]), NAMED[0], NAMED[1]];
-        let mut change = RunningChange::start(&self.servers[0], &join);
+        self.stop_change(&["join", &node(&self.servers[2])], stop)
+    }
+
+    /// Like [`Self::stop_join`], for any command that adds the last server.
+    fn stop_change(&self, words: &[&str], stop: impl FnOnce(&RunningChange)) -> String {
+        let mut change = RunningChange::start(&self.servers[0], &[words, &NAMED].concat());
         let mut lines = BufReader::new(change.errors())
             .lines()
             .map_while(Result::ok);
         assert!(lines.any(|line| line.contains("Now change the list")));
-        assert!(count(&self.servers[2], &self.keys) > 0);
+        assert!(count(self.servers.last().expect("a new node"), &self.keys) > 0);
         stop(&change);
         let printed = lines.collect();
         assert!(!change.end().status.success());
         printed
+    }
+
+    /// Each listed node has all keys.
+    fn replicated() -> Self {
+        let cluster = Self::start(&[REPLICATED]);
+        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
+        assert!(wait_until(|| cluster.servers[..2].iter().all(has_all)));
+        cluster
     }
 
     fn with_killed_join() -> Self {
@@ -253,13 +276,33 @@ fn a_join_between_a_declared_list_and_a_single_server_deletes_nothing() {
 }
 
 #[test]
-fn abandoning_keeps_the_migrated_items_of_a_failed_node() {
+fn abandoning_keeps_only_the_migrated_items_that_clients_fail_over_to() {
     larder_test_support::long_running!();
-    let mut cluster = FileCluster::start(&["--copies=s:=dalli"]);
+    let mut cluster = FileCluster::replicated();
     cluster.stop_join(|join| join.signal(Signal::KILL));
     cluster.servers.remove(1);
     let counts = || [0, 1].map(|index| count(&cluster.servers[index], &cluster.keys));
-    let before = counts();
-    expect(&cluster.servers[0], &["clean"], 1, "withdraw the new list");
-    assert_eq!(counts(), before);
+    let [listed, _] = counts();
+    expect(&cluster.servers[0], &["clean"], 1, "abandoning");
+    assert_eq!(counts(), [listed, 0]);
+}
+
+#[test]
+fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandoned() {
+    larder_test_support::long_running!();
+    let mut cluster = FileCluster::replicated();
+    let failed = cluster.servers.remove(1);
+    let (failed_name, port) = (name(&failed), failed.address().port());
+    drop(failed);
+    let replace = ["replace", &failed_name, &node(&cluster.servers[1])];
+    cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
+    let returned = start_with_file(
+        Server::start_unready,
+        port,
+        &cluster.files[1],
+        &[REPLICATED],
+    );
+    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    let has_all = || count(&returned, &cluster.keys) == cluster.keys.len();
+    assert!(wait_until(has_all));
 }

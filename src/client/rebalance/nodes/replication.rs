@@ -42,7 +42,7 @@ pub(super) fn is_running(report: &Report) -> bool {
 enum Obstacle {
     /// The node has yet to notice that a peer has failed.
     UnnoticedFailure,
-    /// The node is resyncing with a peer.
+    /// The node is resyncing with a peer, or is about to.
     Resync,
     /// The node lacks items that exist only as replicas on a peer.
     Recovery,
@@ -155,6 +155,8 @@ fn obstacle(report: &Report, running: &[&Node]) -> Option<Obstacle> {
         match state {
             CopyState::Filling if is_up && is_recovering(report) => Some(Obstacle::Recovery),
             CopyState::Filling if is_up => Some(Obstacle::Resync),
+            // The peer has this node's items, which would look orphaned, and sends them once its pause has run out.
+            CopyState::Paused if is_up && is_recovering(report) => Some(Obstacle::Resync),
             _ if is_up => None,
             CopyState::Current | CopyState::Filling => Some(Obstacle::UnnoticedFailure),
             CopyState::Apart if needs_silence && !is_silent => Some(Obstacle::UnnoticedFailure),
@@ -206,6 +208,7 @@ mod tests {
             (CURRENT_RELEASE, "paused", None),
             (CURRENT_RELEASE, "filling", Some(Obstacle::Resync)),
             (&recovering, "filling", Some(Obstacle::Recovery)),
+            (&recovering, "paused", Some(Obstacle::Resync)),
             (&recovering, "current", None),
         ] {
             let fields = format!("node:0:copies={state}");

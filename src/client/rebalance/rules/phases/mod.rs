@@ -257,12 +257,12 @@ impl<'p> Rebalance<'p> {
         // The list may still arrive, as through DNS, and clients would then read the migrated items as stale values.
         // The record changes last, so that the next coordinator deletes the rest after an interruption.
         let cas_range = MigrationCasRange::begin(self.options.unix_us, 0).after(record.cas_range);
-        // Migrated items have taken the place of replicas, so they can be all that is left of a failed node.
-        if self.routes.failover.failed.is_empty() {
-            for node in self.reachable() {
-                let is_migrated = |_: &Self, item: &ListedItem| cas_range.is_migrated(item.cas);
-                self.remove(node, ListFrom::NewListing, is_migrated).await?;
-            }
+        for node in self.reachable() {
+            // On the stand-in of a failed node, a migrated item has taken the place of the replica, and clients use it.
+            let is_unused = |rebalance: &Self, item: &ListedItem| {
+                cas_range.is_migrated(item.cas) && !rebalance.routes.is_stand_in(&item.key, node)
+            };
+            self.remove(node, ListFrom::NewListing, is_unused).await?;
         }
         self.store_on_all(record).await?;
         self.release().await;
