@@ -89,6 +89,7 @@ impl Shard {
             }
             self.remove(hash, found);
         }
+        self.sort_ahead_of_eviction(chunk_class, now);
     }
 
     /// Moves an item to the head of a queue, resets its activity, and counts the move.

@@ -40,6 +40,9 @@ const PASSES_MAX: usize = 4;
 /// One step sorts at most this many items of a queue, and ends with the class in which it has reached that number.
 const STEP_ITEMS: u32 = 128;
 
+/// Each eviction sorts this many items of its class. About half of the items in a full store are old.
+const ITEMS_PER_EVICTION: u32 = 8;
+
 /// With more runs in a queue, neighbours are merged. The ages in a run then differ by a quarter at most.
 const RUNS_MAX: usize = 128;
 
@@ -48,7 +51,7 @@ const RUNS_MAX: usize = 128;
 pub(crate) struct QueueSorting {
     /// The bytes that have arrived since the last step.
     arrived_size: u64,
-    sort: Option<Sort>,
+    sort: Option<Box<Sort>>,
 }
 
 #[derive(Debug)]
@@ -168,9 +171,26 @@ impl Shard {
     pub(crate) fn sort_restored_items(&mut self, now: Now) {
         let mut sort = self.begin_sort(now);
         for id in self.items.chunk_class_ids() {
-            self.sort_class(&mut sort, id, now);
+            self.sort_class(&mut sort, id, STEP_ITEMS, now);
         }
         self.sorting.sort = Some(sort);
+    }
+
+    /// Must be called after an eviction. A burst of writes could otherwise use up the sorted part of the class before
+    /// maintenance has extended it.
+    #[inline]
+    pub(crate) fn sort_ahead_of_eviction(&mut self, id: ChunkClassId, now: Now) {
+        if self.sorting.sort.is_some() {
+            self.sort_for_eviction(id, now);
+        }
+    }
+
+    #[cold]
+    fn sort_for_eviction(&mut self, id: ChunkClassId, now: Now) {
+        if let Some(mut sort) = self.sorting.sort.take() {
+            self.sort_class(&mut sort, id, ITEMS_PER_EVICTION, now);
+            self.sorting.sort = Some(sort);
+        }
     }
 
     /// Runs one step of sorting, if items have arrived.
@@ -205,15 +225,15 @@ impl Shard {
         progress
     }
 
-    fn begin_sort(&self, now: Now) -> Sort {
+    fn begin_sort(&self, now: Now) -> Box<Sort> {
         let classes = self.items.classes().chunk_classes();
-        Sort {
+        Box::new(Sort {
             queues: classes.with_each([Runs::EMPTY; 3]),
             next: ChunkClassId::FIRST,
             began_at: self.items.tick(now),
             lingers_until: now.uptime(),
             sorted_count: 0,
-        }
+        })
     }
 
     /// The classes take turns, so that all of them soon have old items at their tails.
@@ -223,7 +243,7 @@ impl Shard {
         for _ in 0..sort.queues.len() {
             let id = sort.next;
             sort.next = sort.queues.next_wrapping(id);
-            count += self.sort_class(sort, id, now);
+            count += self.sort_class(sort, id, STEP_ITEMS, now);
             if count >= STEP_ITEMS {
                 sort.sorted_count += count as usize;
                 return Progress::More;
@@ -233,13 +253,15 @@ impl Shard {
         Progress::Done
     }
 
-    /// Sorts the next items in each queue of a class, and returns their number.
-    fn sort_class(&mut self, sort: &mut Sort, id: ChunkClassId, now: Now) -> u32 {
+    /// Sorts up to `count_max` items in each queue of a class, and returns their number.
+    fn sort_class(&mut self, sort: &mut Sort, id: ChunkClassId, count_max: u32, now: Now) -> u32 {
         let mut count = 0;
         for (queue, runs) in EVICTION_ORDER.into_iter().zip(&mut sort.queues[id]) {
             // The policy rotates that queue, and does not care for the last use.
             if self.policy.keeps() != (Keeps::Permanent { expiring: queue }) {
-                count += self.items.sort_queue(id, queue, runs, sort.began_at, now);
+                count += self
+                    .items
+                    .sort_queue(id, queue, runs, sort.began_at, count_max, now);
             }
         }
         count
@@ -254,10 +276,11 @@ impl Items {
         queue: Queue,
         runs: &mut Runs,
         began_at: Tick,
+        count_max: u32,
         now: Now,
     ) -> u32 {
         let mut count = 0;
-        while count < STEP_ITEMS
+        while count < count_max
             && let Some(handle) = self.queues(id).next_unsorted(self.memory(), queue)
         {
             let header = self.header(handle);

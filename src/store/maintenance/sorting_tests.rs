@@ -101,6 +101,44 @@ fn idle_sessions_outlast_old_pages_after_a_snapshot() {
 }
 
 #[test]
+fn idle_sessions_outlast_a_burst_that_is_faster_than_maintenance() {
+    let config = StoreConfig {
+        compress: false,
+        ..testing::config(16)
+    };
+    let old = store(&config);
+    let write = |store: &Store, prefix: &str, count: u32, size: usize, now: Now| {
+        for number in 0..count {
+            set(
+                store,
+                format!("{prefix}:{number}").as_bytes(),
+                &noise(size),
+                now,
+            );
+        }
+    };
+    write(&old, "session", SESSION_COUNT, 300, later(0));
+    for second in 0..80 {
+        run_maintenance(&old, later(second));
+        write(&old, &format!("page{second}"), 300, 1000, later(second));
+    }
+    assert_eq!(lost_sessions(&old, later(80)), 0);
+    let end = Now {
+        unix_s: later(0).unix_s,
+        ..later(80)
+    };
+    let file = snapshot(&old, end);
+    // The first size evicts within its class, and the second takes the pages of that class.
+    for size in [1000, 3000] {
+        let new = store(&config);
+        read(&new, &file).unwrap();
+        write(&new, "burst", 3_000_000 / size, size as usize, later(0));
+        assert_eq!(lost_sessions(&new, later(0)), 0, "{size}");
+        assert!(new.totals().evicted > 2000);
+    }
+}
+
+#[test]
 fn a_load_leaves_most_of_the_sorting_to_maintenance() {
     let old = store(&testing::config(16));
     for number in 0..20_000 {
