@@ -6,7 +6,7 @@ use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
-use super::rebalance::{RunningChange, await_nodes, cluster, count, fill, name, node};
+use super::rebalance::{RunningChange, await_nodes, cluster, count, fill, name, node, owner};
 use crate::support::cli::larder;
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
@@ -276,15 +276,17 @@ fn a_join_between_a_declared_list_and_a_single_server_deletes_nothing() {
 }
 
 #[test]
-fn abandoning_keeps_only_the_migrated_items_that_clients_fail_over_to() {
+fn abandoning_beside_a_failed_node_leaves_no_migrated_item() {
     larder_test_support::long_running!();
     let mut cluster = FileCluster::replicated();
     cluster.stop_join(|join| join.signal(Signal::KILL));
+    let listed = [&cluster.servers[0], &cluster.servers[1]];
+    let is_own = |key: &&String| name(owner(RULES, &listed, key)) == name(listed[0]);
+    let own_count = cluster.keys.iter().filter(is_own).count();
     cluster.servers.remove(1);
-    let counts = || [0, 1].map(|index| count(&cluster.servers[index], &cluster.keys));
-    let [listed, _] = counts();
-    expect(&cluster.servers[0], &["clean"], 1, "abandoning");
-    assert_eq!(counts(), [listed, 0]);
+    expect(&cluster.servers[0], &["clean"], 1, "start it empty");
+    let counts = [0, 1].map(|index| count(&cluster.servers[index], &cluster.keys));
+    assert_eq!(counts, [own_count, 0]);
 }
 
 #[test]
@@ -302,7 +304,7 @@ fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandon
         &cluster.files[1],
         &[REPLICATED],
     );
-    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    expect(&cluster.servers[0], &["clean"], 0, "has missed writes");
     let has_all = || count(&returned, &cluster.keys) == cluster.keys.len();
     assert!(wait_until(has_all));
 }

@@ -258,11 +258,9 @@ impl<'p> Rebalance<'p> {
         // The record changes last, so that the next coordinator deletes the rest after an interruption.
         let cas_range = MigrationCasRange::begin(self.options.unix_us, 0).after(record.cas_range);
         for node in self.reachable() {
-            // On the stand-in of a failed node, a migrated item has taken the place of the replica, and clients use it.
-            let is_unused = |rebalance: &Self, item: &ListedItem| {
-                cas_range.is_migrated(item.cas) && !rebalance.routes.is_stand_in(&item.key, node)
-            };
-            self.remove(node, ListFrom::NewListing, is_unused).await?;
+            // This includes the items of a node that has failed since. Clients may have changed their originals.
+            let is_migrated = |_: &Self, item: &ListedItem| cas_range.is_migrated(item.cas);
+            self.remove(node, ListFrom::NewListing, is_migrated).await?;
         }
         self.store_on_all(record).await?;
         self.release().await;
