@@ -173,7 +173,8 @@ impl Shard {
     #[inline(never)]
     fn may_gather(&self, size: u32) -> bool {
         let share = self.items.common().memory_per_shard() / PINNED_SHARE;
-        self.evicts() && self.transfers.pinned_size + u64::from(size) <= share
+        let is_replaceable = self.evicts() || !self.items.pool().is_short();
+        is_replaceable && self.transfers.pinned_size + u64::from(size) <= share
     }
 
     pub(crate) fn pin_at(&mut self, handle: ItemHandle) -> Pin {
