@@ -7,7 +7,7 @@ use std::io;
 use std::sync::LazyLock;
 
 use larder::client::loadgen::random::{Random, Zipf};
-use larder::store::{Fetch, Fetched, Hit, Put, PutStatus, Store, StoreConfig};
+use larder::store::{Fetch, Fetched, Hit, Lookup, Put, PutStatus, Store, StoreConfig};
 use larder::time::{Expiry, FIRST_UPTIME_S, Now};
 
 use crate::mix_values::{fragment, html_page, row};
@@ -210,8 +210,9 @@ impl Cache {
         store.prefetch_item(&mut key);
         self.reply.clear();
         let mut copy = |hit: &Hit<'_>| hit.copy_value(&mut self.reply);
-        if store.read(&key, self.now, &mut copy).is_none() {
-            store.fetch(&key, self.now, &Fetch::default(), |fetched| {
+        let fetch = Fetch::default();
+        if let Lookup::NeedsFetch = store.look_up(&key, self.now, &fetch, &mut copy) {
+            store.fetch(&key, self.now, &fetch, |fetched| {
                 if let Fetched::Hit(hit) = fetched {
                     copy(hit);
                 }

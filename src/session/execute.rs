@@ -5,6 +5,8 @@
 //! Start reading at [`execute`]. `value/data_block.rs` reuses the helpers for storage commands when a value arrives in
 //! pieces.
 
+use std::ops::ControlFlow;
+
 use super::auth::acl::RateLimit;
 use super::command::legacy_cluster_item::legacy_cluster_item;
 use super::failures::classify;
@@ -27,7 +29,7 @@ use crate::stats::hot_keys::KeyAccess;
 use crate::stats::samples::SampledRequest;
 use crate::store::{
     Arithmetic, ArithmeticError, Delete, DeleteStatus, Fetch, Fetched, FlashValue, GraceRole,
-    HashedKey, Hit, LruQueue, Miss, Pin, Put, PutMode, PutReply, PutStatus, Store,
+    HashedKey, Hit, Lookup, LruQueue, Miss, Pin, Put, PutMode, PutReply, PutStatus, Store,
 };
 use crate::time::{Expiry, Now};
 
@@ -201,18 +203,23 @@ fn fetch<const CALLER: u8>(
     if how.is_read_only() && ctx.watched & (streams::FETCHERS | DETAIL) == 0 {
         let out = &mut *ctx.out;
         let copy_size_max = ctx.copy_size_max;
-        let found = store.read(key, now, |hit| {
+        let found = store.look_up(key, now, how, |hit| {
             count_hit(counters, hit, how, false);
             answer_hit(out, request, key, hit, None, copy_size_max, now)
         });
-        if let Some(pin) = found {
-            return pin;
+        match found {
+            Lookup::Hit(pin) => return copy_if_small(ctx, request, pin?),
+            Lookup::Absent => {
+                _ = finish_miss(ctx, request, key, how, Miss::Absent);
+                return None;
+            }
+            Lookup::NeedsFetch => {}
         }
     }
     fetch_slow_path(ctx, request, key, how)
 }
 
-/// Slow path of [`fetch`]: misses, reads that modify the item, and reads that are logged or counted by prefix.
+/// Slow path of [`fetch`]: items in a special state, reads that modify the item, and reads that are logged or counted by prefix.
 #[inline(never)]
 fn fetch_slow_path(
     ctx: &mut RequestContext<'_>,
@@ -266,18 +273,9 @@ fn fetch_slow_path(
         flash.interrupt = Some(FlashInterrupt::LargeValue);
     }
     if let Err(miss) = found {
-        let on_miss = if how.vivify.is_some() {
-            OnMiss::Create
-        } else {
-            OnMiss::Nothing
-        };
-        if miss == Miss::Absent
-            && ctx.flash.is_some()
-            && ctx.retry_for_flash(key, on_miss).is_break()
-        {
+        if finish_miss(ctx, request, key, how, miss).is_break() {
             return None;
         }
-        answer_miss(ctx, request, key, how, miss);
         seen = Err(miss);
     }
     if ctx.watched & streams::FETCHERS != 0 {
@@ -287,12 +285,21 @@ fn fetch_slow_path(
         let prefixes = &ctx.shared().prefix_stats;
         prefixes.get(key.bytes, found.is_ok());
     }
-    let mut pin = found.ok().flatten()?;
-    if pin.remaining as usize > copy_size_max {
+    copy_if_small(ctx, request, found.ok().flatten()?)
+}
+
+/// A value that was pinned only to decompress it without the lock needs no system call of its own.
+#[inline(never)]
+fn copy_if_small(
+    ctx: &mut RequestContext<'_>,
+    request: &KeyRequest<'_>,
+    mut pin: Pin,
+) -> Option<Pin> {
+    if pin.remaining as usize > ctx.copy_size_max {
         return Some(pin);
     }
-    // The value was pinned only to decompress it without the lock, and needs no system call of its own.
-    store.read_pin(&mut pin, copy_size_max, ctx.out);
+    let store = ctx.store();
+    store.read_pin(&mut pin, ctx.copy_size_max, ctx.out);
     store.unpin(pin);
     request.reply.end_value(ctx.out);
     None
@@ -382,15 +389,23 @@ fn adjust(
     }
 }
 
-/// Counts and answers a miss.
+/// Counts and answers a miss. Breaks instead if the request must be repeated, because its value is on flash.
 #[inline(never)]
-fn answer_miss(
+fn finish_miss(
     ctx: &mut RequestContext<'_>,
     request: &KeyRequest<'_>,
     key: &HashedKey<'_>,
     how: &Fetch,
     miss: Miss,
-) {
+) -> ControlFlow<()> {
+    if miss == Miss::Absent && ctx.flash.is_some() {
+        let on_miss = if how.vivify.is_some() {
+            OnMiss::Create
+        } else {
+            OnMiss::Nothing
+        };
+        ctx.retry_for_flash(key, on_miss)?;
+    }
     if !is_passive(how) {
         count_miss(ctx.counters(), key, miss, how.touch.is_some());
     }
@@ -402,6 +417,7 @@ fn answer_miss(
         Some(item) => item.push(ctx.out, &request.reply, key),
         None => request.reply.miss(ctx.out, key),
     }
+    ControlFlow::Continue(())
 }
 
 /// Reports that there was no memory for an item's new expiry. The reply to a list of keys has no room for an error of

@@ -124,13 +124,12 @@ impl Shard {
         self.sampling.record_without_item(key.hash, kind);
     }
 
-    /// Records a read of the item that a prefetch has already located.
+    /// Records a read of a sampled key whose item the caller has found.
     #[cold]
     #[inline(never)]
-    pub(super) fn record_prefetched_read(&mut self, key: &HashedKey<'_>) {
+    pub(super) fn record_sampled_hit(&mut self, hash: KeyHash, handle: ItemHandle) {
         if self.sampling.has_room() {
-            let handle = self.items.index().at(key.seen_at);
-            self.record_item_access(key.hash, handle, AccessKind::Read);
+            self.record_item_access(hash, handle, AccessKind::Read);
         }
     }
 
