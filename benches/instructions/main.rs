@@ -87,6 +87,8 @@ fn perform_requests() -> io::Result<()> {
             let script = Script::write(row, &keys, KEY_COUNT);
             // Checks the replies, and grows all buffers.
             script.run_and_check(&mut conversation);
+            // The second hit on an item also does one-time work.
+            script.run(&mut conversation);
             for count in REPEATS {
                 dump_here();
                 for _ in 0..count {
