@@ -219,7 +219,8 @@ fn fetch<const CALLER: u8>(
     fetch_slow_path(ctx, request, key, how)
 }
 
-/// Slow path of [`fetch`]: items in a special state, reads that modify the item, and reads that are logged or counted by prefix.
+/// Slow path of [`fetch`]: items in a special state, and reads that modify the item, are logged or are counted by
+/// prefix.
 #[inline(never)]
 fn fetch_slow_path(
     ctx: &mut RequestContext<'_>,
