@@ -73,7 +73,9 @@ pub(super) fn run(
         )
     };
     if binds && uses_default_addresses(config) {
-        verdict += "Without -l, larderd serves only loopback: unlike with memcached, other hosts cannot connect.\n";
+        // Scripts may compare the last line, or expect no warnings.
+        let note = "Without -l, larderd serves only loopback: unlike with memcached, other hosts cannot connect.\n";
+        verdict.insert_str(0, note);
     }
     Ok(verdict)
 }

@@ -177,7 +177,7 @@ fn a_configuration_without_an_address_is_said_to_serve_only_loopback() {
     ] {
         let checked = larderd(directory, &format!("{words} --check-config"));
         assert_eq!(checked.code, Some(0), "{words}: {}", checked.stderr);
-        let note = checked.stdout.strip_prefix(VALID).expect(words);
+        let note = checked.stdout.strip_suffix(VALID).expect(words);
         assert_eq!(note.contains("only loopback"), is_said, "{words}: {note}");
     }
     let activated = [("LISTEN_FDS", "1"), ("LISTEN_FDNAMES", "larderd.socket")];
