@@ -14,8 +14,9 @@ use std::sync::atomic::Ordering;
 use super::Replication;
 use super::dirty::{Change, DirtySet, Findable, Overflow, Stripe};
 use super::items::Items;
+use super::link::primary::Contact;
 use super::policy::Safeguard;
-use super::routing::{Role, overlap};
+use super::routing::{LinkId, Role, overlap};
 use super::status::count;
 
 /// A catch-up may come too late for an item that lives no longer than this.
@@ -135,7 +136,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         intent: Change,
         items: &dyn Items<Cursor = C>,
     ) -> Option<(&'a mut DirtySet, Option<Role>)> {
-        // A rebalance deletes items on nodes that are not their primary, which must never reach the primary.
+        // A rebalance writes and deletes items on nodes that are not their primary, which must never reach the primary.
         let Some(routing) = &stripe.routing else {
             if intent == Change::Deleted {
                 self.latch_rebalance(items);
@@ -144,10 +145,28 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return is_tracked.then_some((&mut stripe.unrouted, None));
         };
         let link = routing.link_of(key)?;
-        if link.role == Role::Replica && (stripe.is_paused || self.latch_rebalance(items)) {
+        // The keys of an unreachable primary are an exception, because clients have failed over to this node.
+        if self.is_paused_replica_link(stripe, link, items) && !stripe.is_peer_down[link.peering] {
             return None;
         }
         Some((stripe.set_for_change(link), Some(link.role)))
+    }
+
+    fn is_paused_replica_link(
+        &self,
+        stripe: &Stripe,
+        link: LinkId,
+        items: &dyn Items<Cursor = C>,
+    ) -> bool {
+        link.role == Role::Replica && (stripe.is_paused || self.latch_rebalance(items))
+    }
+
+    /// Whether a rebalance has paused the link for which this node is the key's replica node. The rebalance's own
+    /// changes of such a key must bypass [`Self::change`], which would record them if the primary is unreachable.
+    pub fn is_paused_replica(&self, key: &[u8], items: &dyn Items<Cursor = C>) -> bool {
+        let stripe = self.stripes.lock_key(key);
+        let link = stripe.routing.as_ref().and_then(|it| it.link_of(key));
+        link.is_some_and(|link| self.is_paused_replica_link(&stripe, link, items))
     }
 
     /// Whether a rebalance is running, or has run since maintenance last looked.
@@ -208,8 +227,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
             if is_affected(rule) {
                 links.note_flush(self, peering, Role::Primary, (prefix, unix_ms), items);
             }
-            // During a pause, clients can reach each primary that will still be one afterwards.
-            if is_affected(rule) && topology.pause.is_none() {
+            // During a pause, clients flush each primary that they can reach.
+            let is_down = || links.peerings[peering].primary.lock().contact == Contact::Unreachable;
+            if is_affected(rule) && (topology.pause.is_none() || is_down()) {
                 links.note_flush(self, peering, Role::Replica, (prefix, unix_ms), items);
             }
         }

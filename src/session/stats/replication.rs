@@ -71,7 +71,7 @@ impl ReplicationReport {
             details: Some(ReplicationDetails {
                 unhashed_prefixes: shared.start_config.cluster.copies_unhashed.join(","),
                 membership: engine.membership(),
-                is_recovering: !engine.is_complete(),
+                is_recovering: engine.is_recovering(),
                 unmatched: unmatched_rules(&rules, &states, client_writes),
                 rules,
                 replicas: shared.store.replica_stats(),

@@ -153,11 +153,30 @@ impl<'a> Writer<'a> {
         filter.is_set_and_may_match(self.key.bytes) && matches!(self.origin, Origin::Client { .. })
     }
 
+    /// Whether a running rebalance may rewrite or delete this key here, which must not reach its primary. It does
+    /// both in ways that clients rarely use: it assigns the CAS value of each write, and deletes by CAS value.
+    fn is_left_to_rebalance(self) -> bool {
+        let replication = self.shared.replication();
+        replication.is_some_and(|it| it.engine.is_paused_replica(self.key.bytes, self.shared))
+    }
+
+    fn intent_of_put(self, put: &Put) -> Option<Change> {
+        match put.mode {
+            _ if put.assign_cas.is_some() && self.is_left_to_rebalance() => None,
+            PutMode::Append | PutMode::Prepend => Some(Change::Stored),
+            // This changes nothing, whether the key exists or not. libmemcached tests for a key that way.
+            PutMode::Add if put.expiry.is_past(self.now) => None,
+            PutMode::Add | PutMode::Replace | PutMode::Set => {
+                Some(unless_expired(Change::Stored, Some(put.expiry), self.now))
+            }
+        }
+    }
+
     #[inline(always)]
     pub(super) fn put(self, put: &Put, value: &[u8]) -> PutReply {
         let Self { key, now, .. } = self;
         self.mutate(
-            move || intent_of_put(put, now),
+            move || self.intent_of_put(put),
             #[inline(always)]
             move |store| {
                 let reply = store.put(key, put, value, now);
@@ -175,7 +194,7 @@ impl<'a> Writer<'a> {
     pub(super) fn put_compressed(self, put: &Put, value: &[u8]) -> PutReply {
         let Self { key, now, .. } = self;
         self.mutate(
-            move || intent_of_put(put, now),
+            move || self.intent_of_put(put),
             move |store| {
                 let reply = store.put_compressed(key, put, value, now);
                 if reply.status == PutStatus::NoMemory {
@@ -190,7 +209,7 @@ impl<'a> Writer<'a> {
     /// Starts storing a value that arrives in several parts. If the value is rejected, the old item may be deleted.
     pub(super) fn begin_upload(self, put: &Put, size: u32) -> Result<Upload, PutStatus> {
         self.mutate(
-            || intent_of_put(put, self.now),
+            || self.intent_of_put(put),
             |store| store.begin_upload(self.key, put, size, self.now),
             |result| Effect::of_upload_step(put, result),
         )
@@ -204,7 +223,7 @@ impl<'a> Writer<'a> {
         part: &[u8],
     ) -> Result<(), PutStatus> {
         self.mutate(
-            || intent_of_put(put, self.now),
+            || self.intent_of_put(put),
             |store| store.fill_upload(upload, part, self.now),
             |result| Effect::of_upload_step(put, result),
         )
@@ -212,7 +231,7 @@ impl<'a> Writer<'a> {
 
     pub(super) fn finish_upload(self, put: &Put, upload: Upload) -> PutReply {
         self.mutate(
-            || intent_of_put(put, self.now),
+            || self.intent_of_put(put),
             |store| store.finish_upload(upload, self.now),
             |reply| Effect::of_put(put, reply.status),
         )
@@ -221,7 +240,7 @@ impl<'a> Writer<'a> {
     /// Like [`Self::put`], but marks the item as a replica.
     pub(super) fn put_replica(self, put: &Put, value: &[u8], compress: Compress) -> PutReply {
         self.mutate(
-            || intent_of_put(put, self.now),
+            || self.intent_of_put(put),
             |store| store.put_replica(self.key, put, value, compress, self.now),
             |reply| Effect::of_put(put, reply.status),
         )
@@ -230,7 +249,7 @@ impl<'a> Writer<'a> {
     /// Like [`Self::finish_upload`], but marks the item as a replica.
     pub(super) fn finish_replica_upload(self, put: &Put, upload: Upload) -> PutReply {
         self.mutate(
-            || intent_of_put(put, self.now),
+            || self.intent_of_put(put),
             |store| store.finish_replica_upload(upload, self.now),
             |reply| Effect::of_put(put, reply.status),
         )
@@ -242,6 +261,8 @@ impl<'a> Writer<'a> {
             || {
                 if how.invalidate || how.drop_value {
                     Some(unless_expired(Change::Stored, how.touch, self.now))
+                } else if how.compare.is_some() && self.is_left_to_rebalance() {
+                    None
                 } else {
                     Some(Change::Deleted)
                 }
@@ -304,17 +325,6 @@ fn unless_expired(change: Change, expiry: Option<Expiry>, now: Now) -> Change {
     match expiry {
         Some(expiry) if expiry.is_past(now) => Change::Deleted,
         _ => change,
-    }
-}
-
-fn intent_of_put(put: &Put, now: Now) -> Option<Change> {
-    match put.mode {
-        PutMode::Append | PutMode::Prepend => Some(Change::Stored),
-        // This changes nothing, whether the key exists or not. libmemcached tests for a key that way.
-        PutMode::Add if put.expiry.is_past(now) => None,
-        PutMode::Add | PutMode::Replace | PutMode::Set => {
-            Some(unless_expired(Change::Stored, Some(put.expiry), now))
-        }
     }
 }
 

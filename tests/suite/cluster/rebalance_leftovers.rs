@@ -304,7 +304,44 @@ fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandon
         &cluster.files[1],
         &[REPLICATED],
     );
-    expect(&cluster.servers[0], &["clean"], 0, "has missed writes");
+    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
     let has_all = || count(&returned, &cluster.keys) == cluster.keys.len();
     assert!(wait_until(has_all));
+}
+
+#[test]
+fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_of_a_paused_cluster() {
+    larder_test_support::long_running!();
+    let directory = tempfile::tempdir().expect("a directory");
+    let snapshot = format!("--snapshot={}", directory.path().join("items").display());
+    let mut cluster = FileCluster::replicated();
+    let port = cluster.servers.remove(1).address().port();
+    let flags = [REPLICATED, &snapshot];
+    let mut failed = start_with_file(Server::start_bare, port, &cluster.files[1], &flags);
+    let listed = [&cluster.servers[0], &failed];
+    let is_own = |key: &&String| name(owner(RULES, &listed, key)) == name(&failed);
+    let own: Vec<String> = cluster.keys.iter().filter(is_own).cloned().collect();
+    assert!(wait_until(|| count(&failed, &own) == own.len()));
+    failed.signal(Signal::TERM);
+    assert!(failed.await_exit().success());
+
+    let replace = ["replace", &name(&failed), &node(&cluster.servers[1])];
+    cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
+    let [deleted, updated, orphan] = [0, 1, 2].map(|index| &own[index]);
+    let mut failover = cluster.servers[0].connect();
+    failover.ask(format!("delete {deleted}\r\n"), "DELETED\r\n");
+    failover.ask(format!("ms {updated} 3\r\nnew\r\n"), "HD\r\n");
+    // This is how a rebalance deletes, which must not reach the primary.
+    let cas = failover.command(&format!("mg {orphan} c"));
+    let cas = cas.strip_prefix("HD c").expect("a hit");
+    failover.ask(format!("md {orphan} C{cas}\r\n"), "HD\r\n");
+
+    let returned = start_with_file(Server::start_unready, port, &cluster.files[1], &flags);
+    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    let mut client = returned.connect();
+    client.ask(format!("mg {deleted} v\r\n"), "EN\r\n");
+    client.ask(format!("mg {updated} v\r\n"), "VA 3\r\nnew\r\n");
+    let is_missing = |key: &&String| client.command(&format!("mg {key}")) == "EN";
+    let missing: Vec<_> = own.iter().filter(is_missing).collect();
+    assert_eq!(missing, [deleted]);
 }

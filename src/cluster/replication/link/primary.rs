@@ -208,6 +208,11 @@ impl<C: Clone + Default + Eq> Primary<C> {
         self.checks_file || self.holdings == Holdings::Outdated
     }
 
+    /// Whether the node has loaded a file, and a peer that may be running has not compared it with its replicas yet.
+    pub(crate) const fn awaits_file_check(&self) -> bool {
+        self.checks_file && matches!(self.contact, Contact::Unknown | Contact::Rebalancing)
+    }
+
     /// Whether the peer has another list or is paused, and has answered every request since `time`. Such a peer is
     /// running, although it takes no part in replication.
     pub(crate) fn has_declined_since(&self, time: Duration) -> bool {

@@ -144,3 +144,44 @@ fn replicas_that_were_kept_over_a_list_change_age() {
     cluster.expect(1, 0, None);
     cluster.verdict().unwrap();
 }
+
+#[test]
+fn a_primary_that_was_down_during_a_rebalance_gets_the_changes_of_its_failover() {
+    let files = [
+        (FileKind::Snapshot, Origin::Snapshot),
+        (FileKind::Memory, Origin::MemoryFile),
+    ];
+    for (kind, origin) in files {
+        for returns_during_pause in [false, true] {
+            let mut cluster = Cluster::linked(2, 4, small_limits(), None);
+            let values = [0, 1, 2, 3].map(|key| cluster.set(0, key));
+            cluster.converge();
+            cluster.stop(0, Exit::Saving(kind));
+            cluster.run(500);
+            cluster.nodes[1].store.is_rebalancing.set(true);
+            // Maintenance has yet to notice the rebalance.
+            cluster.delete(1, 0);
+            cluster.run(500);
+            let written = cluster.set(1, 1);
+            let prefix = cluster.layout.keys[2].clone();
+            cluster.flush(1, &prefix);
+            if returns_during_pause {
+                cluster.start(0, origin);
+                cluster.run(500);
+                assert!(cluster.nodes[0].engine().is_recovering());
+            }
+            cluster.nodes[1].store.is_rebalancing.set(false);
+            if !returns_during_pause {
+                cluster.run(15_000);
+                cluster.start(0, origin);
+            }
+            cluster.converge();
+            assert!(!cluster.nodes[0].engine().is_recovering());
+            let expected = [None, Some(written), None, Some(values[3])];
+            for (key, value) in expected.into_iter().enumerate() {
+                cluster.expect_on_both(key, value);
+            }
+            cluster.verdict().unwrap();
+        }
+    }
+}
