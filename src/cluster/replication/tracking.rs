@@ -12,12 +12,13 @@
 use std::sync::atomic::Ordering;
 
 use super::Replication;
-use super::dirty::{Change, DirtySet, Findable, Overflow, Stripe};
+use super::dirty::{Change, ClientList, DirtySet, Findable, Overflow, Stripe};
 use super::items::Items;
 use super::link::primary::Contact;
 use super::policy::Safeguard;
-use super::routing::{LinkId, Role, overlap};
+use super::routing::{Role, overlap};
 use super::status::count;
+use crate::own_keys::NODE_CHANGE;
 
 /// A catch-up may come too late for an item that lives no longer than this.
 const SHORT_LIFE_S: u32 = 60;
@@ -136,8 +137,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
         intent: Change,
         items: &dyn Items<Cursor = C>,
     ) -> Option<(&'a mut DirtySet, Option<Role>)> {
-        // A rebalance writes and deletes items on nodes that are not their primary, which must never reach the primary.
         let Some(routing) = &stripe.routing else {
+            // The next links must know whether these changes can include the deletions of a rebalance.
             if intent == Change::Deleted {
                 self.latch_rebalance(items);
             }
@@ -145,28 +146,26 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return is_tracked.then_some((&mut stripe.unrouted, None));
         };
         let link = routing.link_of(key)?;
-        // The keys of an unreachable primary are an exception, because clients have failed over to this node.
-        if self.is_paused_replica_link(stripe, link, items) && !stripe.is_peer_down[link.peering] {
-            return None;
-        }
-        Some((stripe.set_for_change(link), Some(link.role)))
+        let is_recorded = match (link.role, stripe.client_list) {
+            (Role::Primary, _) | (Role::Replica, ClientList::Same) => true,
+            (Role::Replica, ClientList::Newer) => false,
+            // A running rebalance forwards the writes of clients with the other list itself.
+            (Role::Replica, ClientList::Unknown) => items.stamp(NODE_CHANGE).is_none(),
+        };
+        is_recorded.then(|| (stripe.set_for_change(link), Some(link.role)))
     }
 
-    fn is_paused_replica_link(
-        &self,
-        stripe: &Stripe,
-        link: LinkId,
-        items: &dyn Items<Cursor = C>,
-    ) -> bool {
-        link.role == Role::Replica && (stripe.is_paused || self.latch_rebalance(items))
-    }
-
-    /// Whether a rebalance has paused the link for which this node is the key's replica node. The rebalance's own
-    /// changes of such a key must bypass [`Self::change`], which would record them if the primary is unreachable.
+    /// Whether this node is the replica node of a key, and a rebalance has paused that link. A rebalance writes and
+    /// deletes items on nodes that are not their primary, which must never reach the primary. Its changes of such a key
+    /// must therefore bypass [`Self::change`].
     pub fn is_paused_replica(&self, key: &[u8], items: &dyn Items<Cursor = C>) -> bool {
-        let stripe = self.stripes.lock_key(key);
-        let link = stripe.routing.as_ref().and_then(|it| it.link_of(key));
-        link.is_some_and(|link| self.is_paused_replica_link(&stripe, link, items))
+        let topology = self.topology.read();
+        let link = topology
+            .links
+            .as_ref()
+            .and_then(|it| it.routing.link_of(key));
+        link.is_some_and(|link| link.role == Role::Replica)
+            && self.detect_rebalance(&topology, items)
     }
 
     /// Whether a rebalance is running, or has run since maintenance last looked.

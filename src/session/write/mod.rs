@@ -19,7 +19,7 @@ mod tests;
 
 use super::Shared;
 use super::watch::MISS_LOCKS;
-use crate::cluster::own_keys::is_own_key;
+use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
 use crate::cluster::replication::{Change, Items};
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
@@ -153,11 +153,14 @@ impl<'a> Writer<'a> {
         filter.is_set_and_may_match(self.key.bytes) && matches!(self.origin, Origin::Client { .. })
     }
 
-    /// Whether a running rebalance may rewrite or delete this key here, which must not reach its primary. It does
-    /// both in ways that clients rarely use: it assigns the CAS value of each write, and deletes by CAS value.
+    /// Whether a write that assigns a CAS value, or a deletion by one, counts as the work of a rebalance, and must not
+    /// reach the key's primary. A rebalance changes items only in these ways, and only while it holds its lock.
     fn is_left_to_rebalance(self) -> bool {
-        let replication = self.shared.replication();
-        replication.is_some_and(|it| it.engine.is_paused_replica(self.key.bytes, self.shared))
+        let Self { shared, key, .. } = self;
+        shared.stamp(NODE_CHANGE).is_some()
+            && shared
+                .replication()
+                .is_some_and(|it| it.engine.is_paused_replica(key.bytes, shared))
     }
 
     fn intent_of_put(self, put: &Put) -> Option<Change> {
@@ -259,10 +262,10 @@ impl<'a> Writer<'a> {
     pub(super) fn delete(self, how: &Delete) -> DeleteStatus {
         self.mutate(
             || {
-                if how.invalidate || how.drop_value {
-                    Some(unless_expired(Change::Stored, how.touch, self.now))
-                } else if how.compare.is_some() && self.is_left_to_rebalance() {
+                if how.compare.is_some() && self.is_left_to_rebalance() {
                     None
+                } else if how.invalidate || how.drop_value {
+                    Some(unless_expired(Change::Stored, how.touch, self.now))
                 } else {
                     Some(Change::Deleted)
                 }

@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader};
 
+use larder::cluster::own_keys::NODE_CHANGE;
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
@@ -327,14 +328,16 @@ fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_of_a_paused_clu
 
     let replace = ["replace", &name(&failed), &node(&cluster.servers[1])];
     cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
-    let [deleted, updated, orphan] = [0, 1, 2].map(|index| &own[index]);
+    let [deleted, updated, released] = [0, 1, 2].map(|index| &own[index]);
     let mut failover = cluster.servers[0].connect();
     failover.ask(format!("delete {deleted}\r\n"), "DELETED\r\n");
     failover.ask(format!("ms {updated} 3\r\nnew\r\n"), "HD\r\n");
-    // This is how a rebalance deletes, which must not reach the primary.
-    let cas = failover.command(&format!("mg {orphan} c"));
+    // A rebalance deletes by CAS value too, but none is running once its lock has expired.
+    let lock = format!("mg {}", NODE_CHANGE.escape_ascii());
+    assert!(wait_until(|| failover.command(&lock) == "EN"));
+    let cas = failover.command(&format!("mg {released} c"));
     let cas = cas.strip_prefix("HD c").expect("a hit");
-    failover.ask(format!("md {orphan} C{cas}\r\n"), "HD\r\n");
+    failover.ask(format!("md {released} C{cas}\r\n"), "HD\r\n");
 
     let returned = start_with_file(Server::start_unready, port, &cluster.files[1], &flags);
     expect(&cluster.servers[0], &["clean"], 0, "abandoning");
@@ -343,5 +346,5 @@ fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_of_a_paused_clu
     client.ask(format!("mg {updated} v\r\n"), "VA 3\r\nnew\r\n");
     let is_missing = |key: &&String| client.command(&format!("mg {key}")) == "EN";
     let missing: Vec<_> = own.iter().filter(is_missing).collect();
-    assert_eq!(missing, [deleted]);
+    assert_eq!(missing, [deleted, released]);
 }

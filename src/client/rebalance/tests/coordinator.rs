@@ -604,7 +604,9 @@ impl SimulatedCoordinator {
     }
 
     fn log(&self, cluster: &mut SimulatedCluster, node: usize, key: &[u8], effect: Effect) {
-        cluster.mark_dirty_for_replication(node, key, effect);
+        if !cluster.is_left_to_rebalance(node, key) {
+            cluster.mark_dirty_for_replication(node, key, effect);
+        }
         let at = cluster.now;
         let key = key.to_vec();
         cluster.trace_event(|| {

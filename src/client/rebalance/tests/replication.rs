@@ -315,6 +315,15 @@ impl SimulatedCluster {
         lost
     }
 
+    /// Whether a coordinator's change of this key bypasses replication.
+    pub(super) fn is_left_to_rebalance(&mut self, at: usize, key: &[u8]) -> bool {
+        self.start_replication(at);
+        let replication = self.links.get(at).and_then(NodeLinks::running);
+        let items = NodeAt::new(&mut self.nodes[at], self.now);
+        items.stamp(NODE_CHANGE).is_some()
+            && replication.is_some_and(|it| it.is_paused_replica(key, &items))
+    }
+
     /// Must be called after a client or a coordinator has changed an item.
     pub(super) fn mark_dirty_for_replication(&mut self, at: usize, key: &[u8], effect: Effect) {
         self.start_replication(at);

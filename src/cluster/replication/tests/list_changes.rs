@@ -185,3 +185,28 @@ fn a_primary_that_was_down_during_a_rebalance_gets_the_changes_of_its_failover()
         }
     }
 }
+
+#[test]
+fn a_failover_during_a_pause_is_recorded_until_the_list_changes() {
+    for has_list_changed in [false, true] {
+        let mut cluster = Cluster::small_pair(None);
+        cluster.set(0, 0);
+        cluster.converge();
+        set_rebalancing(&cluster, true);
+        if has_list_changed {
+            rename_peer(&mut cluster, 1);
+        }
+        cluster.run(500);
+        cluster.stop(0, Exit::Saving(FileKind::Snapshot));
+        cluster.delete(1, 0);
+        let is_dirty = cluster.nodes[1].is_dirty(&cluster.layout.keys[0]);
+        assert_eq!(is_dirty, !has_list_changed);
+        if !has_list_changed {
+            set_rebalancing(&cluster, false);
+            cluster.start(0, Origin::Snapshot);
+            cluster.converge();
+            cluster.expect_on_both(0, None);
+            cluster.verdict().unwrap();
+        }
+    }
+}

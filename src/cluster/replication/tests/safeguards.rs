@@ -230,10 +230,14 @@ fn the_deletions_of_a_rebalance_do_not_reach_the_primary() {
         let node = &cluster.nodes[1];
         let key = &cluster.layout.keys[0];
         node.store.is_rebalancing.set(true);
-        node.change(key, Change::Deleted, |store| {
-            store.delete(key);
-            Some(Change::Deleted)
-        });
+        if node.engine().is_paused_replica(key, &node.store) {
+            node.store.delete(key);
+        } else {
+            node.change(key, Change::Deleted, |store| {
+                store.delete(key);
+                Some(Change::Deleted)
+            });
+        }
         node.store.is_rebalancing.set(false);
         cluster.converge();
         cluster.expect_on_both(0, Some(value));
