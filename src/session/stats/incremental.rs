@@ -26,8 +26,9 @@ use crate::time::Now;
 /// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
 
-/// Shards that one step sums up, and batches of items that it samples. Each takes a fraction of a millisecond.
-const SHARD_COUNT_MAX: usize = 16;
+/// Shards that one step sums up, and batches of items that it samples. The worker's other clients wait for a step,
+/// which takes about 0.1 ms.
+const SHARD_COUNT_MAX: usize = 4;
 const SAMPLE_BATCH_COUNT_MAX: usize = 8;
 
 fn sum_some_shards(ctx: &RequestContext<'_>, walk: &mut ClassStatsWalk) -> Option<Vec<ClassStats>> {

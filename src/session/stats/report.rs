@@ -124,7 +124,7 @@ fn write(shared: &Shared, now: Now, group: Stats<'_>, out: &mut StatsWriter<'_>)
             daemon.larder(&shared.store, out);
             out.table(&setup(shared, &daemon.config));
         }
-        Stats::Settings => DaemonReport::take(shared, now).settings(out),
+        Stats::Settings => DaemonReport::settings(&shared.current_config(), out),
         Stats::Items => SlabsReport::take(shared, now).items(out),
         Stats::Slabs => SlabsReport::take(shared, now).slabs(out),
         Stats::Waste => {

@@ -44,7 +44,7 @@ fn read_groups(
         Ok::<_, Infallible>(report(|out| match group {
             _ if !is_wanted(group) => {}
             "" => daemon.general(out),
-            "settings" => daemon.settings(out),
+            "settings" => DaemonReport::settings(&daemon.config, out),
             "larder" => {
                 daemon.larder(&shared.store, out);
                 out.table(&setup(shared, &daemon.config));
