@@ -29,7 +29,7 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
                   of such files (default: those that benches/compare/values.py makes).
                   `--only 'item counts'` fills the servers with them, and skips the other rows
-  --no-full-cache leave out the rows named `full cache`: hits and CPU time of seven workloads
+  --no-full-cache leave out the rows named `full cache`: hits and CPU time by workload
   --no-cpu        leave out CPU time with free memory
   --no-replication
                   leave out the rows named `replicated`: CPU time of a pair and of HAProxy

@@ -161,8 +161,8 @@ impl<'w> Run<'w> {
             workload,
             items: workload.items()?,
             caches: [
-                Cache::start(&options.peer, memory_mib + PEER_EXTRA_MIB)?,
-                Cache::start(&options.larderd, memory_mib)?,
+                Cache::start(&options.peer, workload, memory_mib + PEER_EXTRA_MIB)?,
+                Cache::start(&options.larderd, workload, memory_mib)?,
             ],
             popularity: workload
                 .zipf_exponent
@@ -232,11 +232,12 @@ struct Cache {
 }
 
 impl Cache {
-    fn start(program: &Path, memory_mib: u64) -> io::Result<Self> {
-        let server = Server::start_at(
+    fn start(program: &Path, workload: &Workload, memory_mib: u64) -> io::Result<Self> {
+        let server = Server::start_with(
             "127.0.0.1",
             program,
             &["-t", "1", "-m", &memory_mib.to_string()],
+            workload.variables,
         )?;
         let clients = (0..CONNECTION_COUNT).map(|_| Client::connect(&server));
         Ok(Self {

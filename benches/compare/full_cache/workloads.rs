@@ -50,6 +50,8 @@ pub(crate) struct Workload {
     pub(super) warm_up_operations: u64,
     /// An upper limit, which leaves time for the background threads.
     pub(super) operations_per_s: u64,
+    /// Options of larderd, as environment variables, which memcached ignores.
+    pub(super) variables: &'static [(&'static str, &'static str)],
 }
 
 const INCOMPRESSIBLE: Workload = Workload {
@@ -63,6 +65,7 @@ const INCOMPRESSIBLE: Workload = Workload {
     batch_size: 16,
     warm_up_operations: 900_000,
     operations_per_s: 100_000,
+    variables: &[],
 };
 
 pub(crate) const SOME_LARGE: Workload = Workload {
@@ -114,6 +117,11 @@ pub(super) const WORKLOADS: &[Workload] = &[
     },
     SOME_LARGE,
     ONLY_LARGE,
+    Workload {
+        name: "only large values, with `--compress-size-max 3k`",
+        variables: &[("LARDER_COMPRESS_SIZE_MAX", "3k")],
+        ..ONLY_LARGE
+    },
     Workload {
         name: "70% writes, TTLs of 2 to 30 s",
         kinds: &[
