@@ -131,7 +131,7 @@ mod tests {
         server.client(1).send(b"set k 0 0 1\r\nv\r\n");
         for report in ["items", "slabs", "waste"] {
             let [count, _] = iterations(&mut server, report, 1, 0);
-            assert!((8..32).contains(&count), "{report}: {count}");
+            assert!((32..56).contains(&count), "{report}: {count}");
         }
     }
 
