@@ -12,13 +12,12 @@
 use std::sync::atomic::Ordering;
 
 use super::Replication;
-use super::dirty::{Change, ClientList, DirtySet, Findable, Overflow, Stripe};
+use super::dirty::{Change, DirtySet, Findable, Overflow, Stripe};
 use super::items::Items;
 use super::link::primary::Contact;
 use super::policy::Safeguard;
 use super::routing::{Role, overlap};
 use super::status::count;
-use crate::own_keys::NODE_CHANGE;
 
 /// A catch-up may come too late for an item that lives no longer than this.
 const SHORT_LIFE_S: u32 = 60;
@@ -146,13 +145,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
             return is_tracked.then_some((&mut stripe.unrouted, None));
         };
         let link = routing.link_of(key)?;
-        let is_recorded = match (link.role, stripe.client_list) {
-            (Role::Primary, _) | (Role::Replica, ClientList::Same) => true,
-            (Role::Replica, ClientList::Newer) => false,
-            // A running rebalance forwards the writes of clients with the other list itself.
-            (Role::Replica, ClientList::Unknown) => items.stamp(NODE_CHANGE).is_none(),
-        };
-        is_recorded.then(|| (stripe.set_for_change(link), Some(link.role)))
+        if link.role == Role::Replica && stripe.may_lists_differ {
+            return None;
+        }
+        Some((stripe.set_for_change(link), Some(link.role)))
     }
 
     /// Whether this node is the replica node of a key, and a rebalance has paused that link. A rebalance writes and

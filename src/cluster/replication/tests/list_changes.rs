@@ -210,3 +210,17 @@ fn a_failover_during_a_pause_is_recorded_until_the_list_changes() {
         }
     }
 }
+
+#[test]
+fn a_node_that_starts_during_a_rebalance_takes_no_write_for_a_failover() {
+    let mut cluster = Cluster::small_pair(None);
+    cluster.converge();
+    set_rebalancing(&cluster, true);
+    cluster.run(500);
+    cluster.stop(1, Exit::Saving(FileKind::Memory));
+    cluster.start(1, Origin::MemoryFile);
+    set_rebalancing(&cluster, true);
+    cluster.run(500);
+    cluster.set(1, 0);
+    assert!(!cluster.nodes[1].is_dirty(&cluster.layout.keys[0]));
+}
