@@ -26,8 +26,7 @@ use crate::time::Now;
 /// Maximum number of cluster nodes per batch.
 const NODE_COUNT_MAX: usize = 64;
 
-/// Shards that one step sums up, and batches of items that it samples. The worker's other clients wait for a step,
-/// which takes about 0.1 ms.
+/// Shards that one step sums up, and batches of items that it samples. The worker's other clients wait for a step.
 const SHARD_COUNT_MAX: usize = 4;
 const SAMPLE_BATCH_COUNT_MAX: usize = 8;
 
