@@ -6,6 +6,8 @@
 //! A full server with `-M` still accepts the lock and the progress record that `larder cluster` needs for rebalancing.
 //! To store these two items, the server may exceed `-m` by up to eight memory pages.
 
+use crate::NodeList;
+
 /// The name that a rebalance (adding or removing a node with `larder cluster`) uses for three things:
 ///
 /// * the item that serves as its lock;
@@ -19,6 +21,8 @@ pub const NODE_CHANGE_RECORD: &[u8] = b"larder:node-change-record";
 /// The config entry that identifies the last `larder cluster` process to hold the rebalance lock. A process reads the
 /// entry when it finds that its lock has disappeared. If the entry still identifies that process, the lock was merely
 /// flushed or has expired. Otherwise another process has held the lock in the meantime.
+///
+/// Replication takes the changes of a connection that has set this entry for those of the rebalance.
 pub const NODE_CHANGE_OWNER: &[u8] = b"larder:node-change-owner";
 
 /// The item that holds the state of the replication links for the next startup, and the prefix of the items that hold
@@ -38,4 +42,26 @@ pub fn is_own_key(key: &[u8]) -> bool {
 /// orphaned keys.
 pub fn is_unfinished_record(record: &[u8]) -> bool {
     record.starts_with(b"2 published ") || record.starts_with(b"2 cleaning ")
+}
+
+/// The node list from which the rebalance with this progress record has started.
+#[doc(hidden)]
+pub fn old_list_of_record(record: &[u8]) -> Option<NodeList> {
+    let lists = record.splitn(2, |&byte| byte == b'\n').nth(1)?;
+    let (_, [old, _]) = parse_record_lists(lists)?;
+    Some(old)
+}
+
+/// Parses what follows the first line of a progress record: the names of the hashing schemes, the size of the old node
+/// list, that list and the new one.
+#[doc(hidden)]
+pub fn parse_record_lists(bytes: &[u8]) -> Option<(&str, [NodeList; 2])> {
+    let mut parts = bytes.splitn(3, |&byte| byte == b'\n');
+    let names = std::str::from_utf8(parts.next()?).ok()?;
+    let size: usize = std::str::from_utf8(parts.next()?).ok()?.parse().ok()?;
+    let (old, new) = parts.next()?.split_at_checked(size)?;
+    Some((
+        names,
+        [NodeList::parse(old).ok()?, NodeList::parse(new).ok()?],
+    ))
 }

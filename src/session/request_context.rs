@@ -40,6 +40,8 @@ pub(super) struct RequestContext<'a> {
     pub(super) watched: u32,
     /// The connection is a bulk load whose values are compressed as they are stored.
     pub(super) compresses_puts: bool,
+    /// See [`super::Session::is_coordinator`].
+    pub(super) is_coordinator: bool,
     /// A failure has been counted, which the session must attribute to its client.
     pub(super) has_failed: Cell<bool>,
     /// Permissions and rate limit. `None` allows everything. Set it with [`Self::set_rights`].
@@ -77,6 +79,7 @@ impl<'a> RequestContext<'a> {
             rights,
             watched: context.shared.hub.watched(),
             compresses_puts: false,
+            is_coordinator: false,
             has_failed: Cell::new(false),
             copy_size_max: COPY_SIZE_MAX,
             copy_alone_max: COPY_SIZE_MAX,
@@ -188,6 +191,7 @@ impl<'a> RequestContext<'a> {
                 worker: self.context.worker,
                 fd: self.fd,
                 command,
+                is_coordinator: self.is_coordinator,
             },
             now: self.now(),
         }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Node;
+
 /// The parts of an item that are replicated.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Value {
@@ -127,6 +129,8 @@ pub trait Items {
     fn has_evicted_above(&self, serial: u64) -> bool;
     /// Whether `larder cluster` is migrating keys, or was interrupted while it did.
     fn is_rebalancing(&self) -> bool;
+    /// Whether the record of a rebalance says that it has started from this node list.
+    fn is_rebalancing_from(&self, nodes: &[Node]) -> bool;
     /// Keeps a suspended `larder cluster` command from continuing, because replication is about to resume.
     fn end_rebalance(&self);
     /// The time since an arbitrary fixed point. The clock must keep running while the process is stalled.

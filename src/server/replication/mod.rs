@@ -79,6 +79,8 @@ impl ReplicationThreads {
         if shared.start_replication(file, seed).is_none() {
             return Ok(None);
         }
+        // The links must exist before the first client deletes a key. During a rebalance, they would not inherit that.
+        shared.maintain_replication();
         let maintainer = Maintainer::new(Arc::clone(shared), workers.to_vec(), credentials);
         let (stop, stopped) = crossbeam_channel::bounded(0);
         let thread = spawn("larder-copies".to_owned(), move || maintainer.run(&stopped))?;

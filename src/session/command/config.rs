@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::legacy_cluster_item::push_packet;
 use crate::cluster::ListChange;
 use crate::cluster::config_endpoint::{CLUSTER_KEY, Refused};
-use crate::cluster::own_keys::NODE_CHANGE;
+use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_OWNER};
 use crate::limits::CONFIG_CHANGE_MAX_S;
 use crate::protocol::ProtocolError;
 use crate::protocol::ReplyFormat;
@@ -92,6 +92,7 @@ impl ConfigSet {
         if ctx.shared().pair().is_some() && (key == CLUSTER_KEY || key.starts_with(NODE_CHANGE)) {
             return refuse_in_pair(ctx, self.format);
         }
+        session.is_coordinator |= key == NODE_CHANGE_OWNER;
         let stored = ctx
             .shared()
             .endpoint

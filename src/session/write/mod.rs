@@ -19,7 +19,7 @@ mod tests;
 
 use super::Shared;
 use super::watch::MISS_LOCKS;
-use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
+use crate::cluster::own_keys::is_own_key;
 use crate::cluster::replication::{Change, Items};
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
@@ -38,6 +38,8 @@ pub(super) enum Origin {
         /// File descriptor of the connection.
         fd: u64,
         command: CommandName,
+        /// The connection has taken the lock of a rebalance.
+        is_coordinator: bool,
     },
     /// Replication applies the change on behalf of another node, so the change must not be sent back to that node.
     Peer,
@@ -120,7 +122,8 @@ impl<'a> Writer<'a> {
         let Self { shared, key, .. } = self;
         let result = if self.may_be_replicated() {
             out_of_line(move || {
-                replicate(shared, key.bytes, intent(), || {
+                let intent = intent().filter(|_| !self.is_left_to_rebalance());
+                replicate(shared, key.bytes, intent, || {
                     let result = operation(&shared.store);
                     let effect = effect_of(&result);
                     (result, effect)
@@ -153,33 +156,20 @@ impl<'a> Writer<'a> {
         filter.is_set_and_may_match(self.key.bytes) && matches!(self.origin, Origin::Client { .. })
     }
 
-    /// Whether a write that assigns a CAS value, or a deletion by one, counts as the work of a rebalance, and must not
-    /// reach the key's primary. A rebalance changes items only in these ways, and only while it holds its lock.
+    /// Whether a rebalance makes this change on the key's replica node, from where it must not reach the primary.
     fn is_left_to_rebalance(self) -> bool {
         let Self { shared, key, .. } = self;
-        shared.stamp(NODE_CHANGE).is_some()
+        matches!(self.origin, Origin::Client { is_coordinator, .. } if is_coordinator)
             && shared
                 .replication()
                 .is_some_and(|it| it.engine.is_paused_replica(key.bytes, shared))
-    }
-
-    fn intent_of_put(self, put: &Put) -> Option<Change> {
-        match put.mode {
-            _ if put.assign_cas.is_some() && self.is_left_to_rebalance() => None,
-            PutMode::Append | PutMode::Prepend => Some(Change::Stored),
-            // This changes nothing, whether the key exists or not. libmemcached tests for a key that way.
-            PutMode::Add if put.expiry.is_past(self.now) => None,
-            PutMode::Add | PutMode::Replace | PutMode::Set => {
-                Some(unless_expired(Change::Stored, Some(put.expiry), self.now))
-            }
-        }
     }
 
     #[inline(always)]
     pub(super) fn put(self, put: &Put, value: &[u8]) -> PutReply {
         let Self { key, now, .. } = self;
         self.mutate(
-            move || self.intent_of_put(put),
+            move || intent_of_put(put, now),
             #[inline(always)]
             move |store| {
                 let reply = store.put(key, put, value, now);
@@ -197,7 +187,7 @@ impl<'a> Writer<'a> {
     pub(super) fn put_compressed(self, put: &Put, value: &[u8]) -> PutReply {
         let Self { key, now, .. } = self;
         self.mutate(
-            move || self.intent_of_put(put),
+            move || intent_of_put(put, now),
             move |store| {
                 let reply = store.put_compressed(key, put, value, now);
                 if reply.status == PutStatus::NoMemory {
@@ -212,7 +202,7 @@ impl<'a> Writer<'a> {
     /// Starts storing a value that arrives in several parts. If the value is rejected, the old item may be deleted.
     pub(super) fn begin_upload(self, put: &Put, size: u32) -> Result<Upload, PutStatus> {
         self.mutate(
-            || self.intent_of_put(put),
+            || intent_of_put(put, self.now),
             |store| store.begin_upload(self.key, put, size, self.now),
             |result| Effect::of_upload_step(put, result),
         )
@@ -226,7 +216,7 @@ impl<'a> Writer<'a> {
         part: &[u8],
     ) -> Result<(), PutStatus> {
         self.mutate(
-            || self.intent_of_put(put),
+            || intent_of_put(put, self.now),
             |store| store.fill_upload(upload, part, self.now),
             |result| Effect::of_upload_step(put, result),
         )
@@ -234,7 +224,7 @@ impl<'a> Writer<'a> {
 
     pub(super) fn finish_upload(self, put: &Put, upload: Upload) -> PutReply {
         self.mutate(
-            || self.intent_of_put(put),
+            || intent_of_put(put, self.now),
             |store| store.finish_upload(upload, self.now),
             |reply| Effect::of_put(put, reply.status),
         )
@@ -243,7 +233,7 @@ impl<'a> Writer<'a> {
     /// Like [`Self::put`], but marks the item as a replica.
     pub(super) fn put_replica(self, put: &Put, value: &[u8], compress: Compress) -> PutReply {
         self.mutate(
-            || self.intent_of_put(put),
+            || intent_of_put(put, self.now),
             |store| store.put_replica(self.key, put, value, compress, self.now),
             |reply| Effect::of_put(put, reply.status),
         )
@@ -252,7 +242,7 @@ impl<'a> Writer<'a> {
     /// Like [`Self::finish_upload`], but marks the item as a replica.
     pub(super) fn finish_replica_upload(self, put: &Put, upload: Upload) -> PutReply {
         self.mutate(
-            || self.intent_of_put(put),
+            || intent_of_put(put, self.now),
             |store| store.finish_replica_upload(upload, self.now),
             |reply| Effect::of_put(put, reply.status),
         )
@@ -262,9 +252,7 @@ impl<'a> Writer<'a> {
     pub(super) fn delete(self, how: &Delete) -> DeleteStatus {
         self.mutate(
             || {
-                if how.compare.is_some() && self.is_left_to_rebalance() {
-                    None
-                } else if how.invalidate || how.drop_value {
+                if how.invalidate || how.drop_value {
                     Some(unless_expired(Change::Stored, how.touch, self.now))
                 } else {
                     Some(Change::Deleted)
@@ -331,6 +319,17 @@ fn unless_expired(change: Change, expiry: Option<Expiry>, now: Now) -> Change {
     }
 }
 
+fn intent_of_put(put: &Put, now: Now) -> Option<Change> {
+    match put.mode {
+        PutMode::Append | PutMode::Prepend => Some(Change::Stored),
+        // This changes nothing, whether the key exists or not. libmemcached tests for a key that way.
+        PutMode::Add if put.expiry.is_past(now) => None,
+        PutMode::Add | PutMode::Replace | PutMode::Set => {
+            Some(unless_expired(Change::Stored, Some(put.expiry), now))
+        }
+    }
+}
+
 /// Runs a client's operation under the engine's lock for this key, so that the key is marked dirty atomically with the
 /// change.
 fn replicate<R>(
@@ -392,6 +391,7 @@ fn log_change(shared: &Shared, key: &[u8], origin: Origin, action: ItemAction) {
             worker,
             fd,
             command,
+            ..
         } => (worker, fd, command),
         Origin::Peer => (0, 0, CommandName::Copies),
     };

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader};
 
-use larder::cluster::own_keys::NODE_CHANGE;
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
@@ -305,41 +304,66 @@ fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandon
         &cluster.files[1],
         &[REPLICATED],
     );
-    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    expect(&cluster.servers[0], &["clean"], 0, "can have missed writes");
     let has_all = || count(&returned, &cluster.keys) == cluster.keys.len();
     assert!(wait_until(has_all));
 }
 
-#[test]
-fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_of_a_paused_cluster() {
-    larder_test_support::long_running!();
+/// Stops a node of a replicated cluster, and starts it again with these options.
+fn restart(cluster: &mut FileCluster, index: usize, flags: &[&str]) {
+    let mut server = cluster.servers.remove(index);
+    let port = server.address().port();
+    server.signal(Signal::TERM);
+    assert!(server.await_exit().success());
+    let server = start_with_file(Server::start_unready, port, &cluster.files[index], flags);
+    cluster.servers.insert(index, server);
+}
+
+fn delete_by_cas(server: &Server, key: &str, prelude: Option<(&str, &str)>) {
+    let mut client = server.connect();
+    if let Some((request, reply)) = prelude {
+        client.ask(request, reply);
+    }
+    let cas = client.command(&format!("mg {key} c"));
+    let cas = cas.strip_prefix("HD c").expect("a hit");
+    client.ask(format!("md {key} C{cas}\r\n"), "HD\r\n");
+}
+
+fn return_to_a_paused_cluster(restarts_failover_node: bool) {
     let directory = tempfile::tempdir().expect("a directory");
-    let snapshot = format!("--snapshot={}", directory.path().join("items").display());
+    let path = |name| directory.path().join(name).display().to_string();
+    let memory_file = format!("--memory-file={}", path("memory"));
+    let snapshot = format!("--snapshot={}", path("items"));
+    let flags = [[REPLICATED, &memory_file], [REPLICATED, &snapshot]];
     let mut cluster = FileCluster::replicated();
-    let port = cluster.servers.remove(1).address().port();
-    let flags = [REPLICATED, &snapshot];
-    let mut failed = start_with_file(Server::start_bare, port, &cluster.files[1], &flags);
+    for (index, flags) in flags.iter().enumerate() {
+        restart(&mut cluster, index, flags);
+        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
+        assert!(wait_until(|| cluster.servers[..2].iter().all(has_all)));
+    }
+    let mut failed = cluster.servers.remove(1);
+    let (failed_name, port) = (name(&failed), failed.address().port());
     let listed = [&cluster.servers[0], &failed];
-    let is_own = |key: &&String| name(owner(RULES, &listed, key)) == name(&failed);
+    let is_own = |key: &&String| name(owner(RULES, &listed, key)) == failed_name;
     let own: Vec<String> = cluster.keys.iter().filter(is_own).cloned().collect();
-    assert!(wait_until(|| count(&failed, &own) == own.len()));
     failed.signal(Signal::TERM);
     assert!(failed.await_exit().success());
 
-    let replace = ["replace", &name(&failed), &node(&cluster.servers[1])];
+    let replace = ["replace", &failed_name, &node(&cluster.servers[1])];
     cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
-    let [deleted, updated, released] = [0, 1, 2].map(|index| &own[index]);
+    let [deleted, updated, released, orphan] = [0, 1, 2, 3].map(|index| &own[index]);
+    // The lock of the killed command has yet to expire.
+    delete_by_cas(&cluster.servers[0], released, None);
+    let claim = "config set larder:node-change-owner 0 1\r\nx\r\n";
+    delete_by_cas(&cluster.servers[0], orphan, Some((claim, "STORED\r\n")));
+    if restarts_failover_node {
+        restart(&mut cluster, 0, &flags[0]);
+    }
     let mut failover = cluster.servers[0].connect();
-    failover.ask(format!("delete {deleted}\r\n"), "DELETED\r\n");
+    failover.command(&format!("delete {deleted}"));
     failover.ask(format!("ms {updated} 3\r\nnew\r\n"), "HD\r\n");
-    // A rebalance deletes by CAS value too, but none is running once its lock has expired.
-    let lock = format!("mg {}", NODE_CHANGE.escape_ascii());
-    assert!(wait_until(|| failover.command(&lock) == "EN"));
-    let cas = failover.command(&format!("mg {released} c"));
-    let cas = cas.strip_prefix("HD c").expect("a hit");
-    failover.ask(format!("md {released} C{cas}\r\n"), "HD\r\n");
 
-    let returned = start_with_file(Server::start_unready, port, &cluster.files[1], &flags);
+    let returned = start_with_file(Server::start_unready, port, &cluster.files[1], &flags[1]);
     expect(&cluster.servers[0], &["clean"], 0, "abandoning");
     let mut client = returned.connect();
     client.ask(format!("mg {deleted} v\r\n"), "EN\r\n");
@@ -347,4 +371,16 @@ fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_of_a_paused_clu
     let is_missing = |key: &&String| client.command(&format!("mg {key}")) == "EN";
     let missing: Vec<_> = own.iter().filter(is_missing).collect();
     assert_eq!(missing, [deleted, released]);
+}
+
+#[test]
+fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_of_a_paused_cluster() {
+    larder_test_support::long_running!();
+    return_to_a_paused_cluster(false);
+}
+
+#[test]
+fn a_failover_node_that_restarts_in_a_paused_cluster_still_records_changes() {
+    larder_test_support::long_running!();
+    return_to_a_paused_cluster(true);
 }

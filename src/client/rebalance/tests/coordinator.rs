@@ -81,7 +81,7 @@ fn text(list: &[usize]) -> String {
     list.iter().map(ToString::to_string).collect()
 }
 
-fn parse(text: &str) -> Vec<usize> {
+pub(super) fn parse(text: &str) -> Vec<usize> {
     text.bytes().map(|byte| usize::from(byte - b'0')).collect()
 }
 

@@ -6,9 +6,13 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use super::cluster::{Defect, KEYS, NODE_COUNT, SimulatedCluster, SimulatedNode, nodes};
+use super::coordinator::parse;
 use super::history::DELAY_MAX;
+use crate::client::connection::text;
 use crate::client::rebalance::nodes::change_feed::Effect;
+use crate::client::rebalance::record::RebalanceRecord;
 use crate::client::rebalance::replicas::ReplicationRules;
+use crate::cluster::Node;
 use crate::cluster::own_keys::{
     NODE_CHANGE, NODE_CHANGE_OWNER, NODE_CHANGE_RECORD, is_unfinished_record,
 };
@@ -157,6 +161,15 @@ impl Items for NodeAt<'_> {
         node.get(NODE_CHANGE, self.now).is_some() || has_unfinished_record(&node, self.now)
     }
 
+    fn is_rebalancing_from(&self, listed: &[Node]) -> bool {
+        let node = self.node.borrow();
+        record_of(&node, self.now).is_some_and(|record| {
+            let lists = RebalanceRecord::parse(record, 0).lists;
+            let old = lists.split(|&byte| byte == b'|').next();
+            old.is_some_and(|old| !old.is_empty() && nodes(&parse(&text(old))) == listed)
+        })
+    }
+
     fn end_rebalance(&self) {
         self.node.borrow_mut().entries.remove(NODE_CHANGE_OWNER);
     }
@@ -170,10 +183,13 @@ impl Items for NodeAt<'_> {
     }
 }
 
-fn has_unfinished_record(node: &SimulatedNode, now: Duration) -> bool {
+fn record_of(node: &SimulatedNode, now: Duration) -> Option<&Vec<u8>> {
     let item = || node.get(NODE_CHANGE_RECORD, now).map(|item| &item.value);
-    let record = node.entries.get(NODE_CHANGE).or_else(item);
-    record.is_some_and(|record| is_unfinished_record(record))
+    node.entries.get(NODE_CHANGE).or_else(item)
+}
+
+fn has_unfinished_record(node: &SimulatedNode, now: Duration) -> bool {
+    record_of(node, now).is_some_and(|record| is_unfinished_record(record))
 }
 
 pub(super) fn is_replicated(key: usize) -> bool {
@@ -320,8 +336,7 @@ impl SimulatedCluster {
         self.start_replication(at);
         let replication = self.links.get(at).and_then(NodeLinks::running);
         let items = NodeAt::new(&mut self.nodes[at], self.now);
-        items.stamp(NODE_CHANGE).is_some()
-            && replication.is_some_and(|it| it.is_paused_replica(key, &items))
+        replication.is_some_and(|it| it.is_paused_replica(key, &items))
     }
 
     /// Must be called after a client or a coordinator has changed an item.

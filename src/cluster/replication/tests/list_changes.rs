@@ -212,15 +212,22 @@ fn a_failover_during_a_pause_is_recorded_until_the_list_changes() {
 }
 
 #[test]
-fn a_node_that_starts_during_a_rebalance_takes_no_write_for_a_failover() {
-    let mut cluster = Cluster::small_pair(None);
-    cluster.converge();
-    set_rebalancing(&cluster, true);
-    cluster.run(500);
-    cluster.stop(1, Exit::Saving(FileKind::Memory));
-    cluster.start(1, Origin::MemoryFile);
-    set_rebalancing(&cluster, true);
-    cluster.run(500);
-    cluster.set(1, 0);
-    assert!(!cluster.nodes[1].is_dirty(&cluster.layout.keys[0]));
+fn a_node_that_starts_during_a_rebalance_records_failovers_only_with_the_old_list() {
+    for has_old_list in [false, true] {
+        let mut cluster = Cluster::small_pair(None);
+        cluster.converge();
+        set_rebalancing(&cluster, true);
+        cluster.run(500);
+        cluster.stop(1, Exit::Saving(FileKind::Memory));
+        cluster.start(1, Origin::MemoryFile);
+        if has_old_list {
+            let list = cluster.layout.nodes.clone();
+            cluster.nodes[1].store.rebalanced_list.replace(list);
+        }
+        set_rebalancing(&cluster, true);
+        cluster.run(500);
+        cluster.set(1, 0);
+        let is_dirty = cluster.nodes[1].is_dirty(&cluster.layout.keys[0]);
+        assert_eq!(is_dirty, has_old_list);
+    }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Serials, Stamp, Value};
+use crate::Node;
 
 /// The Unix time at which every simulation starts, in milliseconds.
 pub(super) const START_UNIX_MS: u64 = 1_800_000_000_000;
@@ -41,6 +42,8 @@ pub(super) struct MapStore {
     pub(super) clock_step_ms: Cell<u64>,
     pub(super) delayed_flushes: RefCell<Vec<DelayedFlush>>,
     pub(super) is_rebalancing: Cell<bool>,
+    /// The old list in the record of a rebalance.
+    pub(super) rebalanced_list: RefCell<Vec<Node>>,
     pub(super) is_flush_table_full: Cell<bool>,
     /// The number of scans that have started.
     pub(super) scan_count: Cell<usize>,
@@ -224,6 +227,10 @@ impl Items for MapStore {
 
     fn is_rebalancing(&self) -> bool {
         self.is_rebalancing.get()
+    }
+
+    fn is_rebalancing_from(&self, nodes: &[Node]) -> bool {
+        *self.rebalanced_list.borrow() == nodes
     }
 
     fn end_rebalance(&self) {
