@@ -13,7 +13,7 @@ use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
 use crate::shard::Items;
 
-/// Table entries of all shards together, which take 128 KiB, and the minimum for one shard.
+/// Table entries of all shards together, which take 132 KiB, and the minimum for one shard.
 const ENTRY_COUNT: usize = 4096;
 const SHARD_ENTRY_COUNT_MIN: usize = 16;
 
@@ -59,6 +59,8 @@ pub(crate) struct Evidence {
     sampled_size: u32,
     /// Its length is a power of two. Empty while there is no audit.
     ghosts: Vec<Ghost>,
+    /// The [`tag_of`] each entry's last ghost. Unlike the ghosts, the tags stay in the CPU cache from miss to miss.
+    tags: Vec<u8>,
     tally: Tally,
     /// Since the statistics were reset.
     totals: AuditedHits,
@@ -71,6 +73,7 @@ impl Evidence {
         page_limits: [None; SLAB_CLASS_COUNT_MAX],
         sampled_size: 0,
         ghosts: Vec::new(),
+        tags: Vec::new(),
         tally: Tally::ZERO,
         totals: AuditedHits { won: 0, lost: 0 },
     };
@@ -116,7 +119,9 @@ impl Evidence {
             return;
         }
         let total_size = self.sampled_size.max(size);
-        *self.entry(hash) = Ghost {
+        let at = self.position(hash);
+        self.tags[at] = tag_of(hash);
+        self.ghosts[at] = Ghost {
             hash,
             class,
             last_use,
@@ -128,8 +133,10 @@ impl Evidence {
 
     /// Must be called when a client deletes a key that is not stored.
     pub(crate) fn remove_ghost(&mut self, hash: u64) {
-        if !self.ghosts.is_empty() && self.entry(hash).hash == hash {
-            *self.entry(hash) = Ghost::NONE;
+        if !self.ghosts.is_empty()
+            && let Some(at) = self.find(hash)
+        {
+            self.ghosts[at] = Ghost::NONE;
         }
     }
 
@@ -139,15 +146,15 @@ impl Evidence {
             return;
         }
         self.tally.misses += 1;
-        if self.entry(hash).hash == hash {
-            self.count_miss_of_ghost(hash, now);
+        if let Some(at) = self.find(hash) {
+            self.count_miss_of_ghost(at, now);
         }
     }
 
     /// A ghost counts once, however often clients ask for it.
     #[cold]
-    fn count_miss_of_ghost(&mut self, hash: u64, now: Now) {
-        let ghost = std::mem::replace(self.entry(hash), Ghost::NONE);
+    fn count_miss_of_ghost(&mut self, at: usize, now: Now) {
+        let ghost = std::mem::replace(&mut self.ghosts[at], Ghost::NONE);
         if self.is_in_lru(&ghost, now) {
             self.tally.lost += u64::from(ghost.count);
             self.totals.lost += u64::from(ghost.count);
@@ -158,13 +165,27 @@ impl Evidence {
         !self.is_overstayer(ghost.last_use) && !ghost.expiry.is_past(now)
     }
 
-    /// The sampled keys of a shard have many hash bits in common, so the hash is mixed again.
+    /// The position of a key's ghost, if it has one. The table must not be empty.
     #[inline(always)]
-    fn entry(&mut self, hash: u64) -> &mut Ghost {
-        let mixed = hash.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let at = (mixed >> 48) as usize & (self.ghosts.len() - 1);
-        &mut self.ghosts[at]
+    fn find(&self, hash: u64) -> Option<usize> {
+        let at = self.position(hash);
+        (self.tags[at] == tag_of(hash) && self.ghosts[at].hash == hash).then_some(at)
     }
+
+    #[inline(always)]
+    fn position(&self, hash: u64) -> usize {
+        (mix(hash) >> 48) as usize & (self.ghosts.len() - 1)
+    }
+}
+
+/// The sampled keys of a shard have many hash bits in common, so the hash is mixed again.
+const fn mix(hash: u64) -> u64 {
+    hash.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Eight bits that the position of a ghost does not depend on.
+const fn tag_of(hash: u64) -> u8 {
+    mix(hash).to_be_bytes()[2]
 }
 
 impl Items {
@@ -179,6 +200,7 @@ impl Items {
         evidence.page_limits.fill(None);
         evidence.sampled_size = u32::try_from(sampled_size).unwrap_or(u32::MAX);
         evidence.ghosts.resize(entry_count, Ghost::NONE);
+        evidence.tags.resize(entry_count, 0);
     }
 
     /// Whether the old items of a class go before all others. Only evictions cause an audit, so the last one can be
