@@ -6,7 +6,7 @@ use crate::api::{HashedKey, KeyHash, StoreEvent};
 use crate::item::{self, Flag, ItemHeader, Queue};
 use crate::memory::arena::ItemHandle;
 use crate::miss_cause::MissCause;
-use crate::shard::Shard;
+use crate::shard::{FoundItem, Shard};
 
 impl Shard {
     /// Frees an expired or flushed item by its handle.
@@ -54,6 +54,9 @@ impl Shard {
         let chunk_class = self.items.chunk_class_of(handle);
         let chunk = self.items.chunk(handle);
         let header = ItemHeader::read(chunk);
+        let hash = self.items.common().hash(header.key(chunk));
+        // The previous eviction of this class has prefetched the same, but with many classes that is long ago.
+        self.items.prefetch_eviction(handle, &header, hash);
         let expiry = header.expiry(chunk);
         let last_use = &mut self.eviction.last_victims[chunk_class];
         *last_use = self.items.date_last_use(&header, *last_use, now);
@@ -77,7 +80,7 @@ impl Shard {
             reads.record_eviction(chunk_class, header.last_use(self.items.tick(now)));
         }
         self.record_eviction_event(handle, None, now);
-        if let Some((hash, found)) = self.items.find_at(handle, header) {
+        if let Some(slot) = self.items.slot_of(hash, handle) {
             if self.sampling.includes(KeyHash(hash)) {
                 self.record_departure(KeyHash(hash), MissCause::Evicted);
             }
@@ -87,6 +90,11 @@ impl Shard {
                 let evidence = self.items.evidence_mut();
                 evidence.add_ghost(hash, class, size, last_use, expiry);
             }
+            let found = FoundItem {
+                slot,
+                handle,
+                header,
+            };
             self.remove(hash, found);
         }
         self.sort_ahead_of_eviction(chunk_class, now);
