@@ -230,13 +230,13 @@ pub(crate) const TOP: List = List {
         "gets_per_s" "Gets/s" "keys read";
         "sets_per_s" "Sets/s" "values stored";
         "hit_percent" "Hit ratio" "share of gets that found their key";
-        "items" "Items" "items currently stored";
+        "get_p99_us" "Get p99" "server-side p99 latency of gets since startup; larderd only";
         "memory_percent" "Memory" "share of the limit (-m) in use";
         "evictions_per_s" "Evictions/s" "items removed to make room";
-        "get_p99_us" "Get p99" "server-side p99 latency of gets since startup; larderd only";
         "in_bytes_per_s" "Received" "bytes received by the server";
         "out_bytes_per_s" "Sent" "bytes sent by the server";
         "connections" "Clients" "open connections";
+        "items" "Items" "items currently stored";
     },
     ..LIST
 };

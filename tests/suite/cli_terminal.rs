@@ -1,5 +1,8 @@
 //! `larder` on a terminal: narrow output, and the question of `larder bench`.
 
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+
 use crate::support::Server;
 use crate::support::cli::{larder, larder_ok, shell_command};
 use crate::support::terminal::Terminal;
@@ -55,6 +58,15 @@ fn top_shows_what_a_trial_compares_in_80_columns() {
     }
 }
 
+#[test]
+fn top_keeps_the_released_order_of_its_columns_in_a_pipe() {
+    let server = Server::start(&[]);
+    let words = ["top", "--count", "1", "--interval", "0.01"];
+    let text = larder_ok(&server.address().to_string(), &words);
+    let titles = text.lines().next().expect("a line");
+    assert!(titles.ends_with("CLIENTS  ITEMS"), "{text}");
+}
+
 const SHORT_BENCH: &str = "bench --connections 1 --keys 10 --requests 10";
 
 /// Runs a short load test on a terminal, and answers its question. Returns whether it has asked, and its exit code.
@@ -94,6 +106,47 @@ fn bench_does_not_ask_a_script() {
     for words in ["--yes", "--json", "< /dev/null", "> /dev/null"] {
         assert_eq!(bench(&server, words, ""), (false, Some(0)), "{words}");
     }
+}
+
+#[test]
+fn only_a_bench_that_was_typed_waits_for_its_answer_without_a_timeout() {
+    needs!("script");
+    let server = Server::start(&[]);
+    let address = server.address().to_string();
+    larder_ok(&address, &["set", "session", "1"]);
+    let command = format!("{} {SHORT_BENCH}", shell_command());
+    let start = |line: String| Terminal::run(&line, &[("LARDER_SERVER", &address)]);
+
+    // With job control, a shell starts its commands as it does at its prompt.
+    let mut typed = start(format!("set -m; {command}; exit $?"));
+    assert!(!typed.expect("[y/N] ").contains("Without an answer"));
+    typed.press("\r");
+    assert_eq!(typed.wait(), Some(1));
+
+    let mut background = start(format!("set -m; {command} & wait $!; echo END $?"));
+    assert!(!background.expect("END 0").contains("[y/N]"));
+    background.wait();
+
+    let unattended = [format!("{command}; exit $?"), format!("exec {command}")].map(start);
+    for mut terminal in unattended {
+        assert!(terminal.expect("[y/N] ").contains("Without an answer"));
+        assert_eq!(terminal.wait(), Some(0));
+    }
+}
+
+#[test]
+fn bench_asks_if_a_proxy_closes_the_connection_on_stats() {
+    needs!("script");
+    let proxy = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = proxy.local_addr().expect("an address").to_string();
+    let line = format!("{} {SHORT_BENCH}", shell_command());
+    let mut terminal = Terminal::run(&line, &[("LARDER_SERVER", &address)]);
+    let (connection, _) = proxy.accept().expect("a client");
+    let request = BufReader::new(connection).lines().next();
+    assert_eq!(request.expect("a request").expect("text"), "stats");
+    terminal.expect("[y/N] ");
+    terminal.press("n\r");
+    assert_eq!(terminal.wait(), Some(1));
 }
 
 #[test]

@@ -355,7 +355,8 @@ fn ask_confirmation(context: &CliContext, nodes: &str) -> ClientResult<bool> {
             "flush deletes all items: confirm with --yes, or name a --prefix",
         ));
     }
-    context.confirm(&format!("Delete all items of {nodes}?"))
+    context.print_question(&format!("Delete all items of {nodes}?"))?;
+    context.read_confirmation()
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! * `backup/`: `dump`, `load` and `snapshot`.
 //! * `inspect/`: commands that report on a server, such as `stats`, `top` and `doctor`.
 //! * `tune.rs`: `tune`.
-//! * `bench.rs`: the front end of the load generator.
+//! * `bench/`: the front end of the load generator.
 //! * `cluster/`: the subcommands of `larder cluster`.
 
 mod backup;
@@ -454,7 +454,8 @@ Without --rate, each connection sends its next request when a reply arrives (clo
 due at fixed times, and latency is measured from the time that a request was due (open loop).
 
 The test's items remain on the server and can evict real ones. Use --ttl, or a test server. If the server may hold \
-other items, the command asks first, unless you pass --json or redirect its input or output.
+other items, the command asks first, unless you pass --json or redirect its input or output. In a script, it starts \
+after ten seconds without an answer.
 
 To compare with memtier_benchmark, give that program --distinct-client-seed and --randomize. Otherwise all its \
 connections request the same keys at the same time, which makes the server look faster than it is.

@@ -57,15 +57,29 @@ pub(crate) fn list_text(list: &List, report: &Report, rows: &[ReportRow<'_>]) ->
 
 /// Renders rows as a table with a header line.
 pub(crate) fn table(list: &List, rows: &[ReportRow<'_>]) -> String {
+    table_beginning_with(&[], list, rows)
+}
+
+/// Like [`table`], but moves the columns of the `leading` fields to the left, where a narrow terminal still shows them.
+pub(crate) fn table_beginning_with(
+    leading: &[&str],
+    list: &List,
+    rows: &[ReportRow<'_>],
+) -> String {
     let table = list.table(rows, i64::try_from(unix_now()).unwrap_or(i64::MAX));
-    text(&table, terminal_width(io::stdout()))
+    text(&table, leading, terminal_width(io::stdout()))
 }
 
 /// Lays out a table. Keys go last because they can be long. If the other columns do not fit, the rightmost are dropped.
-fn text(table: &Table, width_max: usize) -> String {
+fn text(table: &Table, leading: &[&str], width_max: usize) -> String {
     let is_key = |kind| matches!(kind, FigureKind::Key | FigureKind::Prefix);
-    let (keys, others): (Vec<_>, Vec<_>) =
+    let (keys, mut others): (Vec<_>, Vec<_>) =
         (0..table.columns.len()).partition(|column| is_key(table.columns[*column].kind));
+    others.sort_by_key(|column| {
+        let figure = table.columns[*column].definition.figure;
+        let position = leading.iter().position(|it| *it == figure);
+        position.unwrap_or(leading.len())
+    });
     let mut left = width_max
         .saturating_add(2)
         .saturating_sub(KEY_WIDTH * keys.len());
@@ -207,7 +221,7 @@ mod tests {
                         \x20        -  9.5 %  base64:YSBi\n\
                         \x20    1,234      -  \u{e9}\n";
         let table = lists::HOT_KEYS.table(&report.rows("key"), 0);
-        assert_eq!(text(&table, usize::MAX), expected);
+        assert_eq!(text(&table, &[], usize::MAX), expected);
     }
 
     #[test]
@@ -224,14 +238,14 @@ mod tests {
                         A wider terminal also shows REQUESTS, IDLE.\n";
         for width in 21..31 {
             // The hint below the table may wrap, so compare words instead of lines.
-            let text = text(&table, width);
+            let text = text(&table, &[], width);
             assert!(
                 text.split_whitespace().eq(expected.split_whitespace()),
                 "{width}: {text}"
             );
         }
-        assert!(text(&table, 31).contains("REQUESTS\n"));
-        assert!(text(&table, 39).contains("    IDLE\n"));
+        assert!(text(&table, &[], 31).contains("REQUESTS\n"));
+        assert!(text(&table, &[], 39).contains("    IDLE\n"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::io::{self, BufRead};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -63,6 +64,19 @@ impl Interrupt {
         Ok(line)
     }
 
+    /// Whether [`Self::read_line`] has something to read within `timeout`. Fails on Ctrl-C.
+    pub(in crate::client) fn has_line_within(&self, timeout: Duration) -> ClientResult<bool> {
+        let deadline = Instant::now() + timeout;
+        let mut is_readable = false;
+        while !is_readable && Instant::now() < deadline {
+            is_readable = poll_input(io::stdin())?;
+            if self.is_set() {
+                return Err(ClientError::Interrupted);
+            }
+        }
+        Ok(is_readable)
+    }
+
     /// Reads the rest of standard input.
     pub(in crate::client) fn read_to_end(&self) -> ClientResult<Vec<u8>> {
         let mut stdin = io::stdin().lock();
@@ -91,13 +105,18 @@ impl Interrupt {
             if is_readable {
                 return Ok(());
             }
-            let mut descriptors = [PollFd::new(&input, PollFlags::IN)];
-            is_readable = match poll(&mut descriptors, Some(&CHECK_INTERVAL)) {
-                Ok(ready_count) => ready_count > 0,
-                Err(Errno::INTR) => false,
-                Err(error) => return Err(io::Error::from(error).into()),
-            };
+            is_readable = poll_input(&input)?;
         }
+    }
+}
+
+/// Whether `input` becomes readable within [`CHECK_INTERVAL`].
+fn poll_input(input: impl AsFd) -> io::Result<bool> {
+    let mut descriptors = [PollFd::new(&input, PollFlags::IN)];
+    match poll(&mut descriptors, Some(&CHECK_INTERVAL)) {
+        Ok(ready_count) => Ok(ready_count > 0),
+        Err(Errno::INTR) => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }
 

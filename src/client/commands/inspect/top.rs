@@ -17,7 +17,7 @@ use serde_json::Value;
 use signal_hook::consts::{SIGHUP, SIGTERM};
 
 use super::info::{memory_in_use, percent};
-use crate::client::output::report::{row_object, table};
+use crate::client::output::report::{row_object, table_beginning_with};
 use crate::client::output::wrap::wrap;
 use crate::client::{Address, CliContext, ClientConnection, ClientResult, Colour, seconds};
 use crate::report::figures::Report;
@@ -25,6 +25,17 @@ use crate::report::lists;
 
 /// How often to check for key presses and signals.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a terminal of 80 columns shows: the fields that a trial compares between larderd and memcached.
+const LEADING_FIELDS: [&str; 7] = [
+    "server",
+    "gets_per_s",
+    "sets_per_s",
+    "hit_percent",
+    "items",
+    "memory_percent",
+    "evictions_per_s",
+];
 
 #[derive(Args)]
 pub(crate) struct TopArgs {
@@ -178,7 +189,13 @@ fn json_line(report: &Report) -> String {
 
 fn text(context: &CliContext, report: &Report) -> String {
     let rows = report.rows("");
-    let mut text = table(&lists::TOP, &rows);
+    // A script may pick its columns by position.
+    let leading = if context.is_terminal() {
+        &LEADING_FIELDS[..]
+    } else {
+        &[]
+    };
+    let mut text = table_beginning_with(leading, &lists::TOP, &rows);
     for row in rows {
         if let (Some(server), Some(error)) = (row.get("server"), row.get("error")) {
             let words = wrap(&format!("{server}: {error}\n"), io::stdout());

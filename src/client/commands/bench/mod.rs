@@ -1,21 +1,18 @@
 //! `larder bench`: options of the load generator (`loadgen/`), and its report.
 
-use std::io::{self, IsTerminal};
+mod confirmation;
+
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use crate::client::connection::key_listing::{KeyListing, SAFE_CLOSE_SINCE};
-use crate::client::connection::server_version::ServerVersion;
 use crate::client::loadgen;
 use crate::client::loadgen::keys::{KeySizes, KeySpace, Popularity};
 use crate::client::loadgen::{Arrivals, Limit, LoadOutcome, LoadSpec, PERCENTILES, Wait};
 use crate::client::output::report::align;
-use crate::client::{
-    CliContext, ClientConnection, ClientError, ClientResult, ConnectOptions, seconds,
-};
+use crate::client::{CliContext, ClientError, ClientResult, seconds};
 use crate::protocol::client::ClientDialect;
 use crate::report::units;
 
@@ -120,14 +117,9 @@ fn range(text: &str) -> Result<(u32, u32), String> {
 pub(crate) fn run(context: &CliContext, options: &BenchArgs) -> ClientResult<()> {
     let spec = spec(context, options)?;
     spec.check()?;
-    if must_confirm(context, options, &spec)? {
-        let server = &spec.server;
-        let question = format!("This test can evict the items of {server}. Continue?");
-        if !context.confirm(&question)? {
-            return Err(ClientError::ConditionFailed(
-                "not confirmed, nothing was stored",
-            ));
-        }
+    let writes = options.preload || spec.cache_aside || spec.set_share > 0.0;
+    if writes && !options.yes {
+        confirmation::ask_if_needed(context, &spec)?;
     }
     if options.preload {
         run_with_progress(context, &loadgen::fill_spec(&spec, 0..spec.keys.count))?;
@@ -140,46 +132,6 @@ pub(crate) fn run(context: &CliContext, options: &BenchArgs) -> ClientResult<()>
         return Err(ClientError::refused("all requests"));
     }
     Ok(())
-}
-
-/// Whether a person is about to write to a server that may hold real items. A script that feeds or reads the command is
-/// never asked.
-fn must_confirm(context: &CliContext, options: &BenchArgs, spec: &LoadSpec) -> ClientResult<bool> {
-    let is_interactive = io::stdin().is_terminal() && context.is_terminal() && !context.json;
-    let writes = options.preload || spec.cache_aside || spec.set_share > 0.0;
-    if options.yes || !is_interactive || !writes {
-        return Ok(false);
-    }
-    match may_hold_other_items(context, spec) {
-        // The server has its listing disabled or busy, or the user may not list keys.
-        Err(ClientError::Refused(_) | ClientError::Unsupported(_)) => Ok(true),
-        result => result,
-    }
-}
-
-/// Lists the keys up to the first one that is not from a load test.
-fn may_hold_other_items(context: &CliContext, spec: &LoadSpec) -> ClientResult<bool> {
-    // The server may speak only the protocol of the test.
-    let access = ConnectOptions {
-        binary: spec.dialect == ClientDialect::Binary,
-        ..spec.access.clone()
-    };
-    let stats = ClientConnection::open(&spec.server, &access)?.stats_if_any(&[])?;
-    if stats.get("curr_items") == Some("0") {
-        return Ok(false);
-    }
-    // A listing needs the text protocol, and ending it early can crash an older memcached.
-    let version = stats.get("version").and_then(ServerVersion::parse);
-    if access.binary || version < Some(SAFE_CLOSE_SINCE) {
-        return Ok(true);
-    }
-    let mut listing = KeyListing::begin(context, &spec.server)?;
-    while let Some(item) = listing.next()? {
-        if !spec.keys.resembles(&item.key) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 fn run_with_progress(context: &CliContext, spec: &LoadSpec) -> ClientResult<LoadOutcome> {
