@@ -27,6 +27,8 @@ while [ $# != 0 ]; do
         -p*) port=${1#-p} ;;
         --port=*) port=${1#*=} ;;
         --admin=*) admin=${1#*=} ;;
+        # Another spelling may set a port, such as -vp or an abbreviation.
+        -[!-]*p* | --po | --por | --po=* | --por=*) exit 0 ;;
         *) others="$others$1 " ;;
     esac
     shift
@@ -35,10 +37,11 @@ done
 for wanted in "$port" "${admin#127.0.0.1:}"; do
     is_taken "$wanted" || continue
     port=$(first_free 11311)
+    case ${admin#127.0.0.1:} in *[!0-9]*) ;; *) admin=$(first_free 9151) ;; esac
     cat >&2 << END
 Port $wanted is in use, perhaps by memcached or its exporter. To run larderd beside it:
 
-    make run ARGS="$others-p $port --admin $(first_free 9151)"
+    make run ARGS="$others-p $port --admin $admin"
 
 In every other terminal, point the client and the examples at that port first:
 

@@ -47,6 +47,12 @@ fn make_run_finds_a_taken_port_before_it_builds() {
             assert_eq!(make_run(admin, advice), Ok(()), "{output}");
         }
         assert_eq!(make_run(taken, "--help"), Ok(()));
+        for option in ["-vp ", "-Mp", "--por "] {
+            let options = format!("-p {taken} {option}{free}");
+            assert_eq!(make_run(free_port(), &options), Ok(()), "{options}");
+        }
+        let output = make_run(free, &format!("-p {taken} --admin off")).expect_err("a taken port");
+        assert!(output.contains(" --admin off\""), "{output}");
         listener.set_nonblocking(true).expect("a socket");
         assert!(listener.accept().is_err(), "make has connected");
     }
