@@ -13,6 +13,8 @@ shift
 cargo=${CARGO:-cargo}
 left=target/tests-left.txt
 export LARDER_TEST_TIER=all
+# Incremental state slows down the first build, which is the only one for most users.
+export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 # The end-to-end tests share one process, and together need more than the usual soft limit of 1,024 open files.
 # shellcheck disable=SC3045 # dash, bash and BusyBox have these options.
 files=$(ulimit -Hn) && ulimit -Sn "$files"
