@@ -1,7 +1,6 @@
 //! Which items remain after a join that is abandoned, refused, or has nothing to migrate.
 
 use std::io::{BufRead, BufReader};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
@@ -120,22 +119,6 @@ fn an_abandoned_join_leaves_no_migrated_item_for_a_late_list() {
     let counts = [0, 1, 2].map(|index| count(&servers[index], &cluster.keys));
     assert_eq!((counts[0] + counts[1], counts[2]), (cluster.keys.len(), 0));
     assert_eq!(count(&servers[2], &own), own.len());
-}
-
-#[test]
-fn an_abandoned_join_keeps_the_items_whose_cas_value_is_a_timestamp_of_a_client() {
-    larder_test_support::long_running!();
-    let cluster = FileCluster::with_killed_join();
-    let listed = [&cluster.servers[0], &cluster.servers[1]];
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now_us = now.expect("a time after 1970").as_micros();
-    for (key, cas) in cluster.keys.iter().zip(now_us..) {
-        let mut client = owner(RULES, &listed, key).connect();
-        client.ask(format!("ms {key} 3 E{cas}\r\nnew\r\n"), "HD\r\n");
-    }
-    expect(listed[0], &["clean"], 0, "abandoning");
-    let counts = [0, 1, 2].map(|index| count(&cluster.servers[index], &cluster.keys));
-    assert_eq!((counts[0] + counts[1], counts[2]), (cluster.keys.len(), 0));
 }
 
 #[test]

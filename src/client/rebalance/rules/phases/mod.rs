@@ -258,15 +258,8 @@ impl<'p> Rebalance<'p> {
         // The record changes last, so that the next coordinator deletes the rest after an interruption.
         let cas_range = MigrationCasRange::begin(self.options.unix_us, 0).after(record.cas_range);
         for node in self.reachable() {
-            // A node that had failed may have been sent its own keys when it returned.
-            let was_running = record.start_cas(node).is_some();
             // This includes the items of a node that has failed since. Clients may have changed their originals.
-            let is_migrated = |rebalance: &Self, item: &ListedItem| {
-                // A client may have chosen a timestamp in the range as the CAS value of its own item.
-                let is_original =
-                    was_running && rebalance.routes.is_sole_old_owner(&item.key, node);
-                cas_range.is_migrated(item.cas) && !is_original
-            };
+            let is_migrated = |_: &Self, item: &ListedItem| cas_range.is_migrated(item.cas);
             self.remove(node, ListFrom::NewListing, is_migrated).await?;
         }
         self.store_on_all(record).await?;
