@@ -103,7 +103,13 @@ fn bench_does_not_ask_a_script() {
     needs!("script");
     let server = Server::start(&[]);
     larder_ok(&server.address().to_string(), &["set", "session", "1"]);
-    for words in ["--yes", "--json", "< /dev/null", "> /dev/null"] {
+    for words in [
+        "--yes",
+        "--json",
+        "< /dev/null",
+        "> /dev/null",
+        "2> /dev/null",
+    ] {
         assert_eq!(bench(&server, words, ""), (false, Some(0)), "{words}");
     }
 }

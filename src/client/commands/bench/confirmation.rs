@@ -29,7 +29,8 @@ enum Audience {
 
 impl Audience {
     fn of(context: &CliContext) -> Self {
-        let is_interactive = io::stdin().is_terminal() && context.is_terminal() && !context.json;
+        let is_visible = context.is_terminal() && io::stderr().is_terminal();
+        let is_interactive = io::stdin().is_terminal() && is_visible && !context.json;
         let is_in_background = tcgetpgrp(io::stdin()).is_ok_and(|group| group != getpgrp());
         // An interactive shell gives each command a process group of its own, within the shell's session.
         let is_job = getpgrp() == getpid() && getsid(None) != Ok(getpid());
