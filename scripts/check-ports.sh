@@ -28,7 +28,7 @@ while [ $# != 0 ]; do
         --port=*) port=${1#*=} ;;
         --admin=*) admin=${1#*=} ;;
         # Another spelling may set a port, such as -vp or an abbreviation.
-        -[!-]*p* | --po | --por | --po=* | --por=*) exit 0 ;;
+        -[ACFLMSWXZdkrv]*p* | --po | --por | --po=* | --por=*) exit 0 ;;
         *) others="$others$1 " ;;
     esac
     shift
@@ -37,7 +37,8 @@ done
 for wanted in "$port" "${admin#127.0.0.1:}"; do
     is_taken "$wanted" || continue
     port=$(first_free 11311)
-    case ${admin#127.0.0.1:} in *[!0-9]*) ;; *) admin=$(first_free 9151) ;; esac
+    admin_port=${admin##*:}
+    if is_taken "$admin_port"; then admin=${admin%"$admin_port"}$(first_free 9151); fi
     cat >&2 << END
 Port $wanted is in use, perhaps by memcached or its exporter. To run larderd beside it:
 

@@ -51,8 +51,14 @@ fn make_run_finds_a_taken_port_before_it_builds() {
             let options = format!("-p {taken} {option}{free}");
             assert_eq!(make_run(free_port(), &options), Ok(()), "{options}");
         }
-        let output = make_run(free, &format!("-p {taken} --admin off")).expect_err("a taken port");
-        assert!(output.contains(" --admin off\""), "{output}");
+        for (admin, kept) in [
+            ("off", "off\""),
+            (&format!("0.0.0.0:{taken}"), "0.0.0.0:91"),
+        ] {
+            let options = format!("-P/tmp/pid -p {taken} --admin {admin}");
+            let output = make_run(free, &options).expect_err(&options);
+            assert!(output.contains(&format!(" --admin {kept}")), "{output}");
+        }
         listener.set_nonblocking(true).expect("a socket");
         assert!(listener.accept().is_err(), "make has connected");
     }
