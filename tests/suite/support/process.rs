@@ -55,12 +55,33 @@ impl DerefMut for Running {
 }
 
 impl Drop for Running {
+    /// Repeats the signal, because HAProxy loses one that arrives during a reload.
     fn drop(&mut self) {
-        if matches!(self.child.try_wait(), Ok(None)) {
-            self.signal(self.last_signal);
-            let _status = self.child.wait();
-        }
+        let mut next_signal = Instant::now();
+        wait_until(|| {
+            let is_running = matches!(self.child.try_wait(), Ok(None));
+            if is_running && Instant::now() >= next_signal {
+                self.signal(self.last_signal);
+                next_signal = Instant::now() + Duration::from_secs(1);
+            }
+            !is_running
+        });
+        let _ended_already = self.child.kill();
+        let _status = self.child.wait();
     }
+}
+
+#[test]
+fn a_parent_that_loses_a_signal_still_ends_by_itself() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let script =
+        "trap 'trap \"touch ended; exit\" TERM' TERM; touch ready; while :; do sleep 0.1; done";
+    let mut shell = Command::new("sh");
+    shell.args(["-c", script]).current_dir(directory.path());
+    let parent = Running::start_parent(&mut shell);
+    assert!(wait_until(|| directory.path().join("ready").exists()));
+    drop(parent);
+    assert!(directory.path().join("ended").exists());
 }
 
 /// Environment variable with the timeout of every wait, in seconds. Third-party clients use it too.
