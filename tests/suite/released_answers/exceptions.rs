@@ -11,6 +11,8 @@ const VARYING: &[&str] = &[
     // The process, its port, and its use of the host.
     "* | pid", "*.pid", "* | node:0:port", "* | config_bytes", "* | larder_cluster_config_checksum",
     "*rusage_*", "* | memcached_process_*", "* | larder_worker_cpu_seconds_total*",
+    // This follows the memory of the host. `container.rs` checks it against a known amount.
+    "* | advisable_maxbytes",
     // The progress of background threads: LRU maintenance, the crawler, and the load of a node.
     "*juggles", "*moves_*", "*number_hot", "*number_warm", "*number_cold", "*hits_to_*", "* | memcached_slab_lru_hits*",
     "* | memcached_slab_hot_items*", "* | memcached_slab_warm_items*", "* | memcached_slab_cold_items*",
