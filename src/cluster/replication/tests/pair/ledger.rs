@@ -97,11 +97,13 @@ impl Ledger {
             other.node != touch.node && (is_apart || touch.time < other.time + MOMENT_MS)
         };
         touch.is_in_doubt |= write.touches.iter().any(is_concurrent);
-        // The other node's item can expire while the touch is under way.
-        touch.is_in_doubt |= write
-            .touches
-            .last()
-            .is_some_and(|last| last.expires_at < touch.time + MOMENT_MS);
+        // The other node's item can expire while the touch is under way, by the last touch that has reached it.
+        for earlier in write.touches.iter().rev() {
+            touch.is_in_doubt |= earlier.expires_at < touch.time + MOMENT_MS;
+            if !earlier.is_in_doubt {
+                break;
+            }
+        }
         write.touches.push(touch);
     }
 
