@@ -209,11 +209,10 @@ impl Rebalance<'_> {
             self.counts.conflicts += u64::from(!changed.is_empty());
             return Decision::Delete;
         }
-        // A failed node that has come back may still have a value from before its failure. Its CAS value does not tell
-        // that value from a new one, and the new one may be the last write, so no value of the key can be trusted.
+        // A failed node that has come back may still have a value from before its failure, or one that a client has
+        // derived from it, as with `incr`. Its value may also be the last write, so no value of the key can be trusted.
         let is_undated = |state: &KeyState| {
             self.routes.has_failed(state.node)
-                && state.effect != Some(Effect::Stored)
                 && state.cas.is_some_and(|cas| !self.cas_range.contains(cas))
         };
         if states.iter().any(is_undated) {

@@ -531,6 +531,14 @@ impl SimulatedCluster {
         }
     }
 
+    /// A coordinator was suspended between a lock check and this deletion. Its successor takes the deletion for a
+    /// client's, so the key can become a miss.
+    pub(super) fn record_late_deletion(&mut self, key: &[u8]) {
+        if let Some(index) = KEYS.iter().position(|name| name.as_bytes() == key) {
+            self.histories[index].may_be_deleted_late = true;
+        }
+    }
+
     fn kill(&mut self) {
         if !self.coordinators.is_empty() {
             let index = self.choices.below(self.coordinators.len());

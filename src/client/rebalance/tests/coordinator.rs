@@ -50,6 +50,8 @@ struct Progress {
 
 pub(super) struct SimulatedCoordinator {
     pub(super) number: usize,
+    /// How the nodes name this coordinator as the holder of the lock.
+    token: Vec<u8>,
     pub(super) wakes: Duration,
     pub(super) is_suspended: bool,
     /// No other coordinator has run since this one began.
@@ -252,6 +254,7 @@ impl SimulatedCoordinator {
         };
         Some(Self {
             number,
+            token: unix_us.to_string().into_bytes(),
             wakes: cluster.now,
             is_suspended: false,
             is_alone: true,
@@ -296,6 +299,12 @@ impl SimulatedCoordinator {
                 ClusterRequest::Store(..) | ClusterRequest::SetEntry(..) | ClusterRequest::Get(..)
             )
         )
+    }
+
+    /// Whether another coordinator has locked this node since this one did.
+    fn has_successor(&self, cluster: &SimulatedCluster, node: usize) -> bool {
+        let holder = cluster.nodes[node].entries.get(NODE_CHANGE_OWNER);
+        holder.is_some_and(|holder| *holder != self.token)
     }
 
     /// Executes the next step of the current request, or polls the state machine for a new one.
@@ -489,10 +498,14 @@ impl SimulatedCoordinator {
                 let (key, cas) = &items[index];
                 let item = cluster.nodes[node].get(key, now);
                 let is_unchecked = defect == Some(Defect::UncheckedDelete);
-                if item.is_some_and(|item| item.cas == *cas || is_unchecked) {
+                let is_unchanged = item.is_some_and(|item| item.cas == *cas);
+                if is_unchanged || is_unchecked && item.is_some() {
                     cluster.nodes[node].remove(key);
                     self.progress.deleted += 1;
                     self.log(cluster, node, key, Effect::Deleted);
+                    if is_unchanged && self.has_successor(cluster, node) {
+                        cluster.record_late_deletion(key);
+                    }
                 }
                 if index + 1 < items.len() {
                     return Ok(ControlFlow::Continue(()));

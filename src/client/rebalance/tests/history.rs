@@ -27,6 +27,8 @@ pub(super) struct KeyHistory {
     /// The key is dirty on a node that has restarted empty during a rebalance. If the rebalance deletes the key there,
     /// the node sends a tombstone when replication resumes, which also removes later writes.
     pub(super) may_get_tombstone: bool,
+    /// A coordinator has deleted an item of the key after another has taken over the current rebalance.
+    pub(super) may_be_deleted_late: bool,
     /// The largest counter value before the writes in `writes`.
     largest: u64,
 }
@@ -45,7 +47,8 @@ impl KeyHistory {
                 let is_near = other.at + DELAY_MAX >= write.at;
                 is_near && (other.node_index != write.node_index || other.value.is_none())
             });
-            let is_deleted = found.is_none() && (self.may_miss || is_conflict);
+            let may_miss = self.may_miss || self.may_be_deleted_late || is_conflict;
+            let is_deleted = found.is_none() && may_miss;
             if is_deleted || write.value.as_deref() == found {
                 return true;
             }
@@ -78,8 +81,9 @@ impl KeyHistory {
 
     /// Records that a rebalance has finished, after which all clients must see each other's writes again.
     pub(super) fn settle(&mut self) {
-        self.may_miss |= self.is_unsettled;
+        self.may_miss |= self.is_unsettled || self.may_be_deleted_late;
         self.is_unsettled = false;
+        self.may_be_deleted_late = false;
         self.largest = self.settled_number(Duration::MAX);
         if let Some(last) = self.writes.last() {
             let since = last.at;

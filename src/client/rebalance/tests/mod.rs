@@ -140,6 +140,32 @@ fn a_node_that_restarts_empty_during_a_rebalance_causes_only_misses() {
     }
 }
 
+/// In these histories, the node returns after the new list is published, and a client with the old list increments a
+/// stale counter there.
+#[test]
+fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
+    let setup = Setup {
+        has_replication: true,
+        defect: None,
+    };
+    for seed in [3472, 20_273_012] {
+        assert_eq!(failing_seed(setup, seed, 1), None);
+    }
+}
+
+/// In the first history, a coordinator is suspended while it renews an expired lock. In the second, it is suspended
+/// between a lock check and a deletion.
+#[test]
+fn a_coordinator_that_resumes_after_its_successor_has_begun_loses_at_most_its_batch() {
+    let setup = Setup {
+        has_replication: false,
+        defect: None,
+    };
+    for seed in [168_711, 20_615_904] {
+        assert_eq!(failing_seed(setup, seed, 1), None);
+    }
+}
+
 fn simulate_rebalances(has_replication: bool, count: u64) {
     let first = chosen_seed().unwrap_or(1);
     let defect = None;

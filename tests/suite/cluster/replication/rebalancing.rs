@@ -1,12 +1,12 @@
 //! The commands of `larder` that move items, while a node is down or has just been replaced.
 
 use larder::cluster::NodeList;
-use larder::cluster::placement::Client as HashingScheme;
+use larder::cluster::placement::{Client as HashingScheme, Placement};
 use rustix::process::Signal;
 
 use super::keys::Keys;
 use super::nodes::{Cluster, link_states};
-use crate::cluster::rebalance::{name, node};
+use crate::cluster::rebalance::{RunningChange, await_nodes, name, node};
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_ok};
 use crate::support::process::wait_until;
@@ -119,6 +119,46 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
     larder_ok(&first, &rebalance(&["replace", &failed, &entry]));
     adopt_new_list(&mut cluster, 2, Some(new));
     expect_sessions(&cluster);
+}
+
+#[test]
+fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
+    larder_test_support::long_running!();
+    let flags = ["--copies=s:=gomemcache", "-m8", "-eFILES.memory"];
+    let mut cluster = Cluster::start(3, &flags);
+    cluster.fill("1");
+    cluster.await_current();
+    cluster.stop(2, Signal::TERM);
+    let current = 1_000_000_000;
+    let keys = cluster.keys_of(2);
+    let placement = Placement::new(HashingScheme::Gomemcache, cluster.list.nodes(), &[]);
+    for key in &keys {
+        let failover = placement.next(key.as_bytes(), 2).expect("a node");
+        let request = format!("ms {key} 10\r\n{current}\r\n");
+        cluster.servers[failover].connect().ask(request, "HD\r\n");
+    }
+    let failed = name(&cluster.servers[2]);
+    let leave = ["leave", &failed, "--placement=gomemcache", "--refresh=4"];
+    let mut change = RunningChange::start(&cluster.servers[0], &leave);
+    await_nodes(&cluster.servers[0], 2);
+
+    cluster.resume(2);
+    let mut with_old_list = cluster.servers[2].connect();
+    while !change.has_ended() {
+        for key in &keys {
+            with_old_list.command(&format!("incr {key} 1"));
+        }
+    }
+    // The command fails, because this client has kept the old list.
+    change.end();
+    for server in &cluster.servers[..2] {
+        let mut client = server.connect();
+        for key in &keys {
+            let reply = client.command(&format!("incr {key} 1"));
+            let is_current = reply.parse().is_ok_and(|count: u64| count > current);
+            assert!(is_current || reply == "NOT_FOUND", "{key}: {reply}");
+        }
+    }
 }
 
 #[test]

@@ -225,19 +225,25 @@ impl<'p> RebalanceLock<'p> {
         self.renewed = self.channel.now.get();
         for index in 0..self.held.len() {
             let (node, cas) = self.held[index];
-            let renewed = match self.store(node, StoreIf::CasMatches(cas)).await {
-                None if self.was_last_holder(node).await => self.store(node, StoreIf::Absent).await,
-                renewed => renewed,
-            };
-            self.held[index].1 = renewed.ok_or(LOST)?;
+            if let Some(renewed) = self.store(node, StoreIf::CasMatches(cas)).await {
+                self.held[index].1 = renewed;
+                continue;
+            }
+            self.require_last_holder(node).await?;
+            self.held[index].1 = self.store(node, StoreIf::Absent).await.ok_or(LOST)?;
+            // Another coordinator may have run since the first answer, if this one was suspended.
+            self.require_last_holder(node).await?;
         }
         Ok(())
     }
 
-    /// Whether this coordinator was the last to hold the lock. If so, a missing lock was only flushed or has expired,
-    /// and can safely be taken again.
-    async fn was_last_holder(&self, node: NodeIndex) -> bool {
-        self.channel.entry(node, NODE_CHANGE_OWNER).await.as_ref() == Some(&self.token)
+    /// Requires that this coordinator was the last to hold the lock. If so, a missing lock was only flushed or has
+    /// expired, and can safely be taken again.
+    async fn require_last_holder(&self, node: NodeIndex) -> ClientResult<()> {
+        match self.channel.entry(node, NODE_CHANGE_OWNER).await {
+            Some(holder) if holder == self.token => Ok(()),
+            _ => Err(LOST),
+        }
     }
 
     pub(crate) async fn release(&mut self, nodes: &[NodeIndex]) {

@@ -151,6 +151,24 @@ fn a_suspension_while_locking_a_node_does_not_hide_another_coordinator() {
     assert_eq!(result.unwrap_err().to_string(), LOST.to_string());
 }
 
+#[test]
+fn a_suspension_while_renewing_an_expired_lock_does_not_hide_another_coordinator() {
+    let mut cluster = Cluster::default();
+    let channel = RequestChannel::default();
+    let mut lock = RebalanceLock::new(&channel, b"own".to_vec());
+    cluster.start(&mut lock, &BOTH);
+    cluster.expire_locks();
+    let result = channel.drive(lock.check(0), |request| {
+        // The last node, so that no later renewal reveals the other coordinator.
+        if matches!(request, ClusterRequest::Store(1, _, _, StoreIf::Absent, ..)) {
+            cluster.nodes[1].last_holder = Some(b"other".to_vec());
+        }
+        cluster.serve(request);
+        Ok(())
+    });
+    assert_eq!(result.unwrap_err().to_string(), LOST.to_string());
+}
+
 /// Acquires and checks the lock on a node that takes this long for each reply.
 fn lock_slow_node(reply_time: Duration, has_replicas: bool) -> String {
     let mut cluster = Cluster::default();
