@@ -324,9 +324,22 @@ impl CacheNode {
         for (key, cas) in items {
             push_request(&mut request, &format!("md KEY C{cas}"), key);
         }
-        self.connection.send(&request)?;
+        self.send_deletions(&request, items.len())
+    }
+
+    /// Deletes the items, whatever their CAS values.
+    pub(crate) fn discard(&mut self, keys: &[Vec<u8>]) -> ClientResult<()> {
+        let mut request = Vec::with_capacity(keys.len() * 64);
+        for key in keys {
+            push_request(&mut request, "md KEY", key);
+        }
+        self.send_deletions(&request, keys.len()).map(drop)
+    }
+
+    fn send_deletions(&mut self, request: &[u8], count: usize) -> ClientResult<u64> {
+        self.connection.send(request)?;
         let mut deleted = 0;
-        for _ in items {
+        for _ in 0..count {
             let line = self.connection.line()?;
             match Reply::parse(&line) {
                 Reply::Head(_) => deleted += 1,

@@ -193,6 +193,9 @@ impl<'c> CacheNodes<'c> {
             ClusterRequest::Delete(index, items, reply) => {
                 reply.set(self.node(index)?.delete(&items)?);
             }
+            ClusterRequest::Discard(index, keys, reply) => {
+                reply.set(self.node(index)?.discard(&keys)?);
+            }
             ClusterRequest::Get(index, key, reply) => {
                 let item = self.node(index)?.connection.get(&key)?;
                 reply.set(item.map(|item| (item.cas, item.value)));

@@ -64,6 +64,8 @@ requests! {
     Promote, promote(node: NodeIndex, keys: Vec<Vec<u8>>) -> ();
     /// Deletes each item if its CAS value still matches. Returns how many were deleted.
     Delete, delete(node: NodeIndex, items: Vec<(Vec<u8>, u64)>) -> u64;
+    /// Deletes the items, whatever their CAS values.
+    Discard, discard(node: NodeIndex, keys: Vec<Vec<u8>>) -> ();
     /// Returns the CAS value and the value of an item.
     Get, get(node: NodeIndex, key: Vec<u8>) -> Option<(u64, Vec<u8>)>;
     /// Stores one of larder's own items, which never expires if `ttl_s` is 0. Returns its CAS value, or `None` if
@@ -108,6 +110,7 @@ impl ClusterRequest {
             | Self::SetCas(node, ..)
             | Self::Promote(node, ..)
             | Self::Delete(node, ..)
+            | Self::Discard(node, ..)
             | Self::Get(node, ..)
             | Self::Store(node, ..)
             | Self::SetEntry(node, ..)

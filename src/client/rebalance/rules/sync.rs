@@ -91,6 +91,7 @@ impl Rebalance<'_> {
     ) -> ClientResult<()> {
         let keys = self.linked_keys(batch, source).await;
         let mut deletions: BTreeMap<NodeIndex, Vec<(Vec<u8>, u64)>> = BTreeMap::new();
+        let mut discards: BTreeMap<NodeIndex, Vec<Vec<u8>>> = BTreeMap::new();
         let mut migrations: BTreeMap<(NodeIndex, NodeIndex), Vec<MigrationItem>> = BTreeMap::new();
         for (key, states) in keys {
             let mut decision = self.decide(&key, &states, source);
@@ -106,8 +107,13 @@ impl Rebalance<'_> {
                 Decision::Delete | Decision::MigrateLargest(_) => {
                     for state in &states {
                         let Some(cas) = state.cas else { continue };
-                        let items = deletions.entry(state.node).or_default();
-                        items.push((key.clone(), cas));
+                        if self.may_be_stale(state.node) {
+                            // A busy counter would always have another CAS value, and so outlast the scan.
+                            discards.entry(state.node).or_default().push(key.clone());
+                        } else {
+                            let items = deletions.entry(state.node).or_default();
+                            items.push((key.clone(), cas));
+                        }
                         if !self.cas_range.contains(cas) && !self.is_duplicate(state.node, cas) {
                             // We are deleting a value that a client wrote, and an older value may reach another node in
                             // the meantime. Queue the key as if a client had deleted it, so that the next round deletes
@@ -137,10 +143,19 @@ impl Rebalance<'_> {
                 }
             }
         }
+        for (node, keys) in discards {
+            self.lock.check(node).await?;
+            self.channel.discard(node, keys).await;
+        }
         for (node, items) in deletions {
             self.delete(node, items).await?;
         }
         self.migrate_and_mark(migrations, source).await
+    }
+
+    /// Whether this is a failed node that has come back, and a scan has yet to delete the items that it has brought.
+    fn may_be_stale(&self, node: NodeIndex) -> bool {
+        self.routes.has_failed(node) && !self.scanned.contains(&node)
     }
 
     /// Whether clients may already be using the new list.
@@ -212,7 +227,7 @@ impl Rebalance<'_> {
         // A failed node that has come back may still have a value from before its failure, or one that a client has
         // derived from it, as with `incr`. Its value may also be the last write, so no value of the key can be trusted.
         let is_undated = |state: &KeyState| {
-            self.routes.has_failed(state.node)
+            self.may_be_stale(state.node)
                 && state.cas.is_some_and(|cas| !self.cas_range.contains(cas))
         };
         if states.iter().any(is_undated) {
@@ -347,7 +362,7 @@ impl Rebalance<'_> {
             let is_changed = |cas: &u64| self.cas_range.is_changed(*cas, start_cas);
             let linked = self.routes.linked(&key, node);
             // If one of the key's nodes is unreachable, it has not received the item, so do not mark the original as
-            // migrated. A failed node is exempt, because its items are never trusted.
+            // migrated. A failed node is exempt, because its items are not trusted when it comes back.
             let has_item =
                 |it: &NodeIndex| self.reachable.contains(it) || self.routes.has_failed(*it);
             let is_everywhere = linked.iter().all(has_item);

@@ -512,6 +512,18 @@ impl SimulatedCoordinator {
                 }
                 reply.set(self.progress.deleted);
             }
+            ClusterRequest::Discard(node_index, keys, reply) => {
+                let node = self.simulated_nodes[*node_index];
+                let key = &keys[index];
+                if cluster.nodes[node].get(key, now).is_some() {
+                    cluster.nodes[node].remove(key);
+                    self.log(cluster, node, key, Effect::Deleted);
+                }
+                if index + 1 < keys.len() {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                reply.set(());
+            }
             ClusterRequest::Get(node_index, key, reply) => {
                 let item = cluster.nodes[self.simulated_nodes[*node_index]].get(key, now);
                 reply.set(item.map(|item| (item.cas, item.value.clone())));

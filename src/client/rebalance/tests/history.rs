@@ -27,7 +27,8 @@ pub(super) struct KeyHistory {
     /// The key is dirty on a node that has restarted empty during a rebalance. If the rebalance deletes the key there,
     /// the node sends a tombstone when replication resumes, which also removes later writes.
     pub(super) may_get_tombstone: bool,
-    /// A coordinator has deleted an item of the key after another has taken over the current rebalance.
+    /// A coordinator has deleted an item of the key after another has taken over the current rebalance. The other one
+    /// learns of that with a delay, so it can also delete a later write.
     pub(super) may_be_deleted_late: bool,
     /// The largest counter value before the writes in `writes`.
     largest: u64,

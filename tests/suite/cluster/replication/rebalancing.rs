@@ -1,5 +1,8 @@
 //! The commands of `larder` that move items, while a node is down or has just been replaced.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use larder::cluster::NodeList;
 use larder::cluster::placement::{Client as HashingScheme, Placement};
 use rustix::process::Signal;
@@ -130,7 +133,7 @@ fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
     cluster.await_current();
     cluster.stop(2, Signal::TERM);
     let current = 1_000_000_000;
-    let keys = cluster.keys_of(2);
+    let mut keys = cluster.keys_of(2);
     let placement = Placement::new(HashingScheme::Gomemcache, cluster.list.nodes(), &[]);
     for key in &keys {
         let failover = placement.next(key.as_bytes(), 2).expect("a node");
@@ -138,19 +141,34 @@ fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
         cluster.servers[failover].connect().ask(request, "HD\r\n");
     }
     let failed = name(&cluster.servers[2]);
-    let leave = ["leave", &failed, "--placement=gomemcache", "--refresh=4"];
-    let mut change = RunningChange::start(&cluster.servers[0], &leave);
+    let leave = ["leave", &failed, "--placement=gomemcache", "--refresh=600"];
+    let change = RunningChange::start(&cluster.servers[0], &leave);
     await_nodes(&cluster.servers[0], 2);
 
+    // Two clients still have the old list.
     cluster.resume(2);
-    let mut with_old_list = cluster.servers[2].connect();
-    while !change.has_ended() {
-        for key in &keys {
-            with_old_list.command(&format!("incr {key} 1"));
-        }
-    }
-    // The command fails, because this client has kept the old list.
+    let [mut counting, mut storing] = [(); 2].map(|()| cluster.servers[2].connect());
+    let session = keys.pop().expect("a key");
+    let is_over = AtomicBool::new(false);
+    let is_migrated = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for key in keys.iter().cycle().take_while(|_| !is_over.load(Relaxed)) {
+                counting.command(&format!("incr {key} 1"));
+            }
+        });
+        // Once the stale items are gone, writes to the node are migrated again.
+        let mut others = [0, 1].map(|index| cluster.servers[index].connect());
+        let is_migrated = wait_until(|| {
+            storing.command(&format!("ms {session} 3\r\nnew"));
+            let request = format!("mg {session} s");
+            others.iter_mut().any(|it| it.command(&request) == "HD s3")
+        });
+        is_over.store(true, Relaxed);
+        is_migrated
+    });
+    change.signal(Signal::KILL);
     change.end();
+    assert!(is_migrated);
     for server in &cluster.servers[..2] {
         let mut client = server.connect();
         for key in &keys {

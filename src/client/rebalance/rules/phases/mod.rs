@@ -8,10 +8,11 @@
 //! ```
 //!
 //! **Invariant:** an item is replaced or deleted only if it still has the CAS value on which that decision was based.
+//! The only exception is a failed node that has come back with stale items.
 //!
 //! Start reading at [`Rebalance::run`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
@@ -157,6 +158,8 @@ pub(crate) struct Rebalance<'p> {
     /// Client writes may have been missed, because no coordinator was running, or because a node has failed or come
     /// back.
     is_interrupted: bool,
+    /// The nodes whose items have all been synchronized since the last interruption.
+    pub(super) scanned: BTreeSet<NodeIndex>,
     /// When the migration last caught up with client writes.
     synced: Duration,
     /// Set if the last rebalance has left duplicates, and the hashing scheme is still unknown.
@@ -188,6 +191,7 @@ impl<'p> Rebalance<'p> {
             compared_from: 0,
             is_incomplete: false,
             is_interrupted: false,
+            scanned: BTreeSet::new(),
             synced: Duration::ZERO,
             duplicates: None,
             counts: MigrationCounts::default(),
@@ -545,7 +549,10 @@ impl<'p> Rebalance<'p> {
     async fn sync_all(&mut self, list: ListFrom) -> ClientResult<()> {
         let begun = self.channel.now.get();
         let mut lagging_since = None;
-        for node in self.reachable() {
+        let mut nodes = self.reachable();
+        // Failed nodes come first, because the writes of clients there are lost until they are scanned.
+        nodes.sort_by_key(|node| !self.routes.has_failed(*node));
+        for node in nodes {
             let mut from = list;
             while let Some(items) = self.list(node, &mut from).await? {
                 let round_begun = self.channel.now.get();
@@ -582,6 +589,7 @@ impl<'p> Rebalance<'p> {
                     }
                 }
             }
+            self.scanned.insert(node);
         }
         Ok(())
     }
@@ -802,6 +810,7 @@ impl<'p> Rebalance<'p> {
         self.channel.changes(None).await;
         self.pending.clear();
         self.unconfirmed.clear();
+        self.scanned.clear();
         self.is_incomplete = true;
         self.catch_up(None).await?;
         self.is_interrupted = false;
