@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use larder::client::loadgen::keys::{KeySizes, KeySpace, Popularity};
@@ -74,6 +75,10 @@ impl Server {
         listen: &str,
         flags: &[&str],
     ) -> io::Result<Self> {
+        // One start at a time. Otherwise two servers can get the same port, or the child of another thread inherits the
+        // socket of `free_port`, which then takes connections in place of the server.
+        static STARTING: Mutex<()> = Mutex::new(());
+        let _starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         let port = free_port()?;
         command
             .args(["-l", listen, "-U", "0", "-c", "4096"])
