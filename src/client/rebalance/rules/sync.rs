@@ -226,10 +226,7 @@ impl Rebalance<'_> {
         }
         // A failed node that has come back may still have a value from before its failure, or one that a client has
         // derived from it, as with `incr`. Its value may also be the last write, so no value of the key can be trusted.
-        let is_undated = |state: &KeyState| {
-            self.may_be_stale(state.node)
-                && state.cas.is_some_and(|cas| !self.cas_range.contains(cas))
-        };
+        let is_undated = |state: &KeyState| self.may_be_stale(state.node) && state.cas.is_some();
         if states.iter().any(is_undated) {
             self.counts.unsure += 1;
             return Decision::Delete;

@@ -124,26 +124,42 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
     expect_sessions(&cluster);
 }
 
-#[test]
-fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
-    larder_test_support::long_running!();
-    let flags = ["--copies=s:=gomemcache", "-m8", "-eFILES.memory"];
-    let mut cluster = Cluster::start(3, &flags);
+/// Three nodes whose keys have the value 1. The last one is stopped, and has saved its items.
+fn start_with_stopped_node() -> Cluster {
+    let mut cluster = Cluster::start(3, &["--copies=s:=gomemcache", "-m8", "-eFILES.memory"]);
     cluster.fill("1");
     cluster.await_current();
     cluster.stop(2, Signal::TERM);
-    let current = 1_000_000_000;
-    let mut keys = cluster.keys_of(2);
+    cluster
+}
+
+/// Writes the keys of the last node where clients with the old list fail over to.
+fn write_on_failover_nodes(cluster: &Cluster, value: &str) {
     let placement = Placement::new(HashingScheme::Gomemcache, cluster.list.nodes(), &[]);
-    for key in &keys {
+    for key in cluster.keys_of(2) {
         let failover = placement.next(key.as_bytes(), 2).expect("a node");
-        let request = format!("ms {key} 10\r\n{current}\r\n");
+        let request = format!("ms {key} {}\r\n{value}\r\n", value.len());
         cluster.servers[failover].connect().ask(request, "HD\r\n");
     }
+}
+
+/// Returns when the new list is published. The command then keeps forwarding writes.
+fn begin_removing_stopped_node(cluster: &Cluster) -> RunningChange {
     let failed = name(&cluster.servers[2]);
     let leave = ["leave", &failed, "--placement=gomemcache", "--refresh=600"];
     let change = RunningChange::start(&cluster.servers[0], &leave);
     await_nodes(&cluster.servers[0], 2);
+    change
+}
+
+#[test]
+fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
+    larder_test_support::long_running!();
+    let mut cluster = start_with_stopped_node();
+    let current = 1_000_000_000;
+    write_on_failover_nodes(&cluster, &current.to_string());
+    let change = begin_removing_stopped_node(&cluster);
+    let mut keys = cluster.keys_of(2);
 
     // Two clients still have the old list.
     cluster.resume(2);
@@ -177,6 +193,54 @@ fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
             assert!(is_current || reply == "NOT_FOUND", "{key}: {reply}");
         }
     }
+}
+
+#[test]
+fn a_failed_node_that_returns_twice_while_it_is_removed_keeps_no_stale_value() {
+    larder_test_support::long_running!();
+    let mut cluster = start_with_stopped_node();
+    let change = begin_removing_stopped_node(&cluster);
+    let keys = cluster.keys_of(2);
+    // For each key, whether the server has a value as long as this one.
+    let has = |server: &Server, value: &str| -> Vec<bool> {
+        let mut client = server.connect();
+        let size = format!("HD s{}", value.len());
+        let has_value = |key| client.command(&format!("mg {key} s")) == size;
+        keys.iter().map(has_value).collect()
+    };
+    let is_on_both_others = |cluster: &Cluster, value: &str| {
+        let [first, second] = [0, 1].map(|index| has(&cluster.servers[index], value));
+        first
+            .iter()
+            .zip(second)
+            .any(|(first, second)| *first && second)
+    };
+
+    cluster.resume(2);
+    let mut with_old_list = cluster.servers[2].connect();
+    let is_first_migrated = wait_until(|| {
+        for key in &keys {
+            with_old_list.command(&format!("ms {key} 5\r\nfirst"));
+        }
+        is_on_both_others(&cluster, "first")
+    });
+    // The last of these writes must be marked as migrated before the node stops.
+    let mut has_migrated_cas = |key: &String| {
+        let reply = with_old_list.command(&format!("mg {key} c"));
+        reply == "EN" || reply.len() > "HD c".len() + 15
+    };
+    let is_marked = wait_until(|| keys.iter().all(&mut has_migrated_cas));
+    cluster.stop(2, Signal::TERM);
+    let is_second_migrated = wait_until(|| {
+        write_on_failover_nodes(&cluster, "second");
+        is_on_both_others(&cluster, "second")
+    });
+    cluster.resume(2);
+    let is_gone = wait_until(|| !has(&cluster.servers[2], "first").contains(&true));
+    change.signal(Signal::KILL);
+    change.end();
+    assert!(is_first_migrated && is_marked && is_second_migrated);
+    assert!(is_gone);
 }
 
 #[test]
