@@ -314,9 +314,19 @@ impl Deployment {
             for (key, value) in self.execute(node, command) {
                 self.ledger.record(key, node, value, self.cluster.now);
             }
+            self.note_overflow();
         } else if node == PRIMARY && self.cluster.nodes[node].is_stalled && self.may_queue(command)
         {
             self.queued.push((command, self.cluster.now));
+        }
+    }
+
+    fn note_overflow(&mut self) {
+        for key in self.keys() {
+            let primary = &self.cluster.nodes[PRIMARY];
+            if primary.is_running() && primary.has_overflowed(&self.cluster.layout.keys[key]) {
+                self.ledger.record_overflow(key, self.cluster.now);
+            }
         }
     }
 

@@ -107,6 +107,16 @@ impl Ledger {
         write.touches.push(touch);
     }
 
+    /// Records that the primary no longer knows whether it has changed this key. A write on the standby that it has yet
+    /// to receive then counts as a conflict.
+    pub(super) fn record_overflow(&mut self, key: usize, now: u64) {
+        let log = &mut self.logs[key];
+        let is_pending = |it: &Operation| it.node != PRIMARY && it.time >= self.interrupted_at;
+        if now < self.reconnected_at && log.operations.last().is_some_and(is_pending) {
+            log.conflicts_until = u64::MAX;
+        }
+    }
+
     pub(super) fn evict(&mut self, key: usize) {
         for operation in &mut self.logs[key].operations {
             operation.is_evicted = true;
