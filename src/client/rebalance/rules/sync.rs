@@ -27,6 +27,10 @@ pub(crate) type ChangedKey = (Vec<u8>, BTreeMap<NodeIndex, Effect>);
 /// A key, and its state on each node where clients look for it.
 type LinkedKey = (Vec<u8>, Vec<KeyState>);
 
+/// The CAS value that each original item had when it was read, by node and key. `None` if the item changed between the
+/// reads for different targets, or if another node of the key does not get it.
+type Originals = BTreeMap<(NodeIndex, Vec<u8>), Option<u64>>;
+
 struct KeyState {
     node: NodeIndex,
     effect: Option<Effect>,
@@ -93,6 +97,7 @@ impl Rebalance<'_> {
         let mut deletions: BTreeMap<NodeIndex, Vec<(Vec<u8>, u64)>> = BTreeMap::new();
         let mut discards: BTreeMap<NodeIndex, Vec<Vec<u8>>> = BTreeMap::new();
         let mut migrations: BTreeMap<(NodeIndex, NodeIndex), Vec<MigrationItem>> = BTreeMap::new();
+        let mut originals = Originals::new();
         for (key, states) in keys {
             let mut decision = self.decide(&key, &states, source);
             if let Decision::MigrateLargest(nodes) = decision {
@@ -127,8 +132,10 @@ impl Rebalance<'_> {
             };
             let cas_range = self.cas_range;
             let is_unconfirmed = |cas| cas_range.is_unconfirmed(cas, u64::MAX);
-            for state in states {
-                if state.node != from && targets.includes(&state) {
+            for state in states.iter().filter(|state| state.node != from) {
+                if !targets.includes(state) {
+                    originals.insert((from, key.clone()), None);
+                } else {
                     let item = MigrationItem {
                         key: key.clone(),
                         replaces_cas: state.cas,
@@ -150,7 +157,7 @@ impl Rebalance<'_> {
         for (node, items) in deletions {
             self.delete(node, items).await?;
         }
-        self.migrate_and_mark(migrations, source).await
+        self.migrate_and_mark(migrations, originals, source).await
     }
 
     /// Whether this is a failed node that has come back, and a scan has yet to delete the items that it has brought.
@@ -298,16 +305,14 @@ impl Rebalance<'_> {
         largest.map(|(_, node)| node)
     }
 
-    /// Migrates items. Once an item that a client has written is stored on all its target nodes, the original is marked
-    /// as migrated by giving it a CAS value from this rebalance's range.
+    /// Migrates items. Once an item that a client has written is stored on all other nodes of its key, the original is
+    /// marked as migrated by giving it a CAS value from this rebalance's range.
     async fn migrate_and_mark(
         &mut self,
         migrations: BTreeMap<(NodeIndex, NodeIndex), Vec<MigrationItem>>,
+        mut originals: Originals,
         source: KeySource,
     ) -> ClientResult<()> {
-        // The CAS value that each original item had when it was read. `None` if the item changed between the reads for
-        // different targets, or if a target did not store it.
-        let mut originals: BTreeMap<(NodeIndex, Vec<u8>), Option<u64>> = BTreeMap::new();
         // An item counts once, however many nodes receive it.
         let mut migrated = BTreeSet::new();
         for ((from, to), migrations) in migrations {

@@ -166,6 +166,29 @@ fn a_coordinator_that_resumes_after_its_successor_has_begun_loses_at_most_its_ba
     }
 }
 
+/// In these histories, a key has three nodes. A touch forwards an unreported write to one of the others, while a client
+/// writes the key on the third.
+#[test]
+fn a_write_that_only_some_nodes_have_received_is_not_replaced_by_an_earlier_one() {
+    let setup = Setup {
+        has_replication: false,
+        defect: None,
+    };
+    for seed in [220_612, 20_457_997] {
+        assert_eq!(failing_seed(setup, seed, 1), None);
+    }
+}
+
+/// In this history, a suspended coordinator leaves the item of its record on a node, which then restarts.
+#[test]
+fn a_record_that_a_suspended_coordinator_leaves_causes_no_stale_value() {
+    let setup = Setup {
+        has_replication: true,
+        defect: None,
+    };
+    assert_eq!(failing_seed(setup, 20_275_449, 1), None);
+}
+
 fn simulate_rebalances(has_replication: bool, count: u64) {
     let first = chosen_seed().unwrap_or(1);
     let defect = None;

@@ -430,8 +430,13 @@ impl SimulatedCluster {
     /// clients of replicated keys.
     pub(super) fn run_with_failover(&mut self) -> Result<(), String> {
         // The record of a rebalance remains on a node that was down when it finished, or after a coordinator was
-        // suspended. Replication stays paused on that node until the next rebalance.
-        let has_record = |node| has_unfinished_record(node, self.now);
+        // suspended. Replication stays paused on that node until the next rebalance. If only the item is left, that
+        // happens once the node has restarted.
+        let has_record = |node: &SimulatedNode| {
+            let item = node.get(NODE_CHANGE_RECORD, self.now);
+            has_unfinished_record(node, self.now)
+                || item.is_some_and(|item| is_unfinished_record(&item.value))
+        };
         if self.links.is_empty() || self.choices.below(8) == 7 || self.nodes.iter().any(has_record)
         {
             return Ok(());
