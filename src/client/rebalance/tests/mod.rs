@@ -42,6 +42,16 @@ struct Setup {
 }
 
 impl Setup {
+    const PLAIN: Self = Self {
+        has_replication: false,
+        defect: None,
+    };
+
+    const REPLICATED: Self = Self {
+        has_replication: true,
+        defect: None,
+    };
+
     fn cluster(self, choices: &[u8], is_traced: bool) -> SimulatedCluster {
         let cluster = SimulatedCluster::new(Choices::new(choices), self.defect, is_traced);
         if self.has_replication {
@@ -54,6 +64,13 @@ impl Setup {
     /// Changes the list several times. Returns the number of changes, or a description of the failure.
     fn simulate(self, choices: &[u8]) -> Result<usize, String> {
         self.cluster(choices, false).run(CHANGE_COUNT)
+    }
+
+    #[track_caller]
+    fn passes(self, seeds: &[u64]) {
+        for &seed in seeds {
+            assert_eq!(failing_seed(self, seed, 1), None);
+        }
     }
 }
 
@@ -104,37 +121,30 @@ fn failing_seed(setup: Setup, first: u64, change_count: u64) -> Option<u64> {
 #[test]
 fn clients_lose_nothing_and_read_no_stale_values() {
     larder_test_support::long_running!();
-    simulate_rebalances(false, scaled(everyday_or(500, 2000), 50_000, 1_000_000));
+    simulate_rebalances(
+        Setup::PLAIN,
+        scaled(everyday_or(500, 2000), 50_000, 1_000_000),
+    );
 }
 
 #[test]
 fn replication_adds_no_stale_values_and_loses_no_items() {
     larder_test_support::long_running!();
-    simulate_rebalances(true, scaled(200, 1000, 10_000));
+    simulate_rebalances(Setup::REPLICATED, scaled(200, 1000, 10_000));
 }
 
 /// In these histories, the list changes and changes back within one pause of replication. In the last one, the failover
 /// node also restarts.
 #[test]
 fn a_failed_node_that_is_removed_and_added_again_loses_no_items() {
-    let setup = Setup {
-        has_replication: true,
-        defect: None,
-    };
-    for seed in [2578, 3334, 50_445] {
-        assert_eq!(failing_seed(setup, seed, 1), None);
-    }
+    Setup::REPLICATED.passes(&[2578, 3334, 50_445]);
 }
 
 /// In this history, a client with the old list writes to the restarted node before the node learns of the rebalance
 /// again. The key becomes a miss when replication resumes, which the manual allows after such a double failure.
 #[test]
 fn a_node_that_restarts_empty_during_a_rebalance_causes_only_misses() {
-    let setup = Setup {
-        has_replication: true,
-        defect: None,
-    };
-    let mut cluster = setup.cluster(&choices(60_787), true);
+    let mut cluster = Setup::REPLICATED.cluster(&choices(60_787), true);
     if let Err(error) = cluster.run(CHANGE_COUNT) {
         panic!("{}{error}", cluster.trace());
     }
@@ -144,58 +154,31 @@ fn a_node_that_restarts_empty_during_a_rebalance_causes_only_misses() {
 /// stale counter there.
 #[test]
 fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
-    let setup = Setup {
-        has_replication: true,
-        defect: None,
-    };
-    for seed in [3472, 20_273_012] {
-        assert_eq!(failing_seed(setup, seed, 1), None);
-    }
+    Setup::REPLICATED.passes(&[3472, 20_273_012]);
 }
 
 /// In the first history, a coordinator is suspended while it renews an expired lock. In the second, it is suspended
 /// between a lock check and a deletion.
 #[test]
 fn a_coordinator_that_resumes_after_its_successor_has_begun_loses_at_most_its_batch() {
-    let setup = Setup {
-        has_replication: false,
-        defect: None,
-    };
-    for seed in [168_711, 20_615_904] {
-        assert_eq!(failing_seed(setup, seed, 1), None);
-    }
+    Setup::PLAIN.passes(&[168_711, 20_615_904]);
 }
 
 /// In these histories, a key has three nodes. A touch forwards an unreported write to one of the others, while a client
 /// writes the key on the third.
 #[test]
 fn a_write_that_only_some_nodes_have_received_is_not_replaced_by_an_earlier_one() {
-    let setup = Setup {
-        has_replication: false,
-        defect: None,
-    };
-    for seed in [220_612, 20_457_997] {
-        assert_eq!(failing_seed(setup, seed, 1), None);
-    }
+    Setup::PLAIN.passes(&[220_612, 20_457_997]);
 }
 
 /// In this history, a suspended coordinator leaves the item of its record on a node, which then restarts.
 #[test]
 fn a_record_that_a_suspended_coordinator_leaves_causes_no_stale_value() {
-    let setup = Setup {
-        has_replication: true,
-        defect: None,
-    };
-    assert_eq!(failing_seed(setup, 20_275_449, 1), None);
+    Setup::REPLICATED.passes(&[20_275_449]);
 }
 
-fn simulate_rebalances(has_replication: bool, count: u64) {
+fn simulate_rebalances(setup: Setup, count: u64) {
     let first = chosen_seed().unwrap_or(1);
-    let defect = None;
-    let setup = Setup {
-        has_replication,
-        defect,
-    };
     let failed = thread::scope(|scope| {
         let others = scope.spawn(|| failing_seed(setup, first + 1, count / 2));
         let failed = failing_seed(setup, first, count.div_ceil(2));
