@@ -86,7 +86,7 @@ fn names_for_replication_lead_to_pair_and_copies() {
         }
         let error = load_file(&format!("--{name} 2"), "", &[]).unwrap_err();
         assert_hint(&error, &format!("--{name} (FILE:1): unknown option"));
-        // Released versions start with such a line, so it is only a warning.
+        // The line may be meant for another program, so it is only a warning.
         let loaded = load_file(&format!("{name} 2"), "", &[]).expect(name);
         assert_hint(&loaded.warnings[0], name);
         assert_eq!(loaded.ignored.len(), 1);

@@ -13,8 +13,7 @@ const DAY_S: u64 = 86_400;
 
 impl CertificateValidity {
     fn lifetime_s(&self) -> u64 {
-        self.starts
-            .map_or(u64::MAX, |starts| self.ends.abs_diff(starts))
+        self.ends.abs_diff(self.starts)
     }
 
     /// How long before the expiry the warning begins.

@@ -86,7 +86,7 @@ fn metrics(alert: &str, value: f64) -> ServerMetrics {
         }
         "LarderCertificateEnds" => {
             metrics.larder.certificate = Some(CertificateValidity {
-                starts: Some(-730 * 86_400),
+                starts: -730 * 86_400,
                 ends: count(86_400.0).cast_signed(),
             })
         }

@@ -542,7 +542,7 @@ fn a_failure_matters_until_the_next_success() {
         (Some(9), Some(10), Some(Warning)),
         (Some(9), Some(9), Some(Warning)),
         (Some(9), Some(8), None),
-        // An older larderd does not report when the failure happened.
+        // The time of the failure is unknown.
         (None, Some(9), Some(Warning)),
     ] {
         let mut metrics = ServerMetrics::default().with(|it| {

@@ -55,7 +55,7 @@ pub struct Record {
     pub flags: u32,
     /// Unix time, or 0 if the item never expires.
     pub expires: u64,
-    /// The item is marked stale. This is written as the `I` flag, which old releases ignore.
+    /// The item is marked stale. This is written as the `I` flag.
     pub stale: bool,
     pub size: usize,
 }

@@ -1,4 +1,4 @@
-//! Misuse of the public API must not change bytes that a caller has borrowed from the store.
+//! Misuse of the store's interface must not change bytes that a caller has borrowed from the store.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

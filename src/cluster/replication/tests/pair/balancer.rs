@@ -16,7 +16,7 @@ pub(super) enum Reporting {
     Both,
     /// A firewall blocks the admin port of the standby.
     PrimaryOnly,
-    /// The load balancers have the configuration of release 0.6.0.
+    /// The load balancers' health checks carry no report.
     None,
 }
 
