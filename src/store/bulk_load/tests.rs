@@ -1,6 +1,7 @@
 //! Tests of bulk loads without a maintenance thread, or with maintenance running at the worst moments.
 
 use super::*;
+use crate::SharedDictionaries;
 use crate::flash::{FlashBucket, FlashPages};
 use crate::slot::Exempt;
 use crate::testing::{self, NOW};
@@ -124,7 +125,7 @@ fn nothing_is_compressed_while_compression_is_off_or_limited_to_smaller_values()
     larder_test_support::long_running!();
     for size_max in [0, 500] {
         let store = compressing(2);
-        store.set_packing(size_max);
+        store.set_compression(size_max, SharedDictionaries::Allowed);
         let load = BulkLoad::new(ActiveItems::Skip);
         for number in 0..3000 {
             load_one(&store, &load, number, &record(0, number));
@@ -140,7 +141,7 @@ fn a_load_that_outruns_the_flash_tier_compresses_above_its_threshold() {
         vec![FlashBucket::Default],
         64 << 20,
     ))));
-    store.set_packing(512);
+    store.set_compression(512, SharedDictionaries::Allowed);
     let load = BulkLoad::new(ActiveItems::Skip);
     for number in 0..2500 {
         load_one(&store, &load, number, &record(0, number));

@@ -8,7 +8,7 @@ use crate::slot::Exempt;
 use crate::testing;
 use crate::testing::NOW;
 use crate::tests::{SET, later, run_maintenance, set, store, value};
-use crate::{Delete, Fetch, Fetched, Store, StoreConfig};
+use crate::{Delete, Fetch, Fetched, SharedDictionaries, Store, StoreConfig};
 
 /// Exact number of bytes saved by compression. Clients only see a rounded number.
 fn exact_saves(store: &Store) -> u64 {
@@ -135,7 +135,7 @@ fn cold_values_are_compressed_once_free_memory_is_short() {
     );
 
     let plain = store(&testing::config(8));
-    plain.set_packing(0);
+    plain.set_compression(0, SharedDictionaries::Allowed);
     fill(&plain, 0..100_000);
     fill(&compressing, 10_000..100_000);
     let items = compressing.totals().curr_items;

@@ -7,7 +7,7 @@ use larder_base::time::Now;
 
 use super::codec::lz4::Effort;
 use crate::api::{Delete, Put};
-use crate::{Store, StoreConfig};
+use crate::{SharedDictionaries, Store, StoreConfig};
 
 const NOW: Now = Now {
     uptime_s: 100,
@@ -34,7 +34,7 @@ impl SizeTrial {
             item_size_max: 2 * Self::SIZE_MAX,
             ..StoreConfig::default()
         })?;
-        store.set_packing(Self::SIZE_MAX);
+        store.set_compression(Self::SIZE_MAX, SharedDictionaries::Allowed);
         for (number, value) in values.enumerate() {
             store.put(&store.key(&number.to_le_bytes()), &Put::SET, value, NOW);
         }

@@ -10,8 +10,8 @@ use crate::testing;
 use crate::testing::NOW;
 use crate::tests::{SET, later, noise, run_maintenance, set, store, value};
 use crate::{
-    BalanceConfig, Delete, Fetch, LruConfig, LruPolicy, Put, PutStatus, Reassign, Store,
-    StoreConfig,
+    BalanceConfig, Delete, Fetch, LruConfig, LruPolicy, Put, PutStatus, Reassign,
+    SharedDictionaries, Store, StoreConfig,
 };
 
 fn store_by(policy: LruPolicy) -> Store {
@@ -862,7 +862,7 @@ fn a_search_for_a_page_examines_few_classes() {
     larder_test_support::long_running!();
     let store = store(&testing::config(16));
     // All values begin alike, so a dictionary would make them fit.
-    store.set_packing(0);
+    store.set_compression(0, SharedDictionaries::Allowed);
     let text = noise(16_000);
     let mut stored_size = 0;
     for number in 0..200_000_u32 {
@@ -934,7 +934,7 @@ fn one_read_of_an_upload_evicts_a_bounded_number_of_small_items() {
 fn a_steady_mix_of_sizes_relocates_few_items() {
     larder_test_support::long_running!();
     let store = store(&testing::config(16));
-    store.set_packing(0);
+    store.set_compression(0, SharedDictionaries::Allowed);
     let bytes = noise(30_000);
     for number in 0..200_000_u32 {
         if number == 100_000 {

@@ -19,7 +19,7 @@ fn panics(misuse: impl FnOnce()) -> bool {
 }
 
 fn assert_refused_while_sending(store: &Store, mut pin: Pin, misuse: impl FnOnce()) {
-    store.send_pinned(&mut pin, &mut Vec::new(), b"", |parts| {
+    store.send_pinned([(&mut pin, &b""[..])], &mut Vec::new(), |parts| {
         assert!(panics(misuse));
         set(store, b"k", &[b'b'; VALUE.len()], NOW);
         assert!(parts.iter().flat_map(|part| part.iter()).eq(&VALUE));
@@ -41,7 +41,7 @@ fn the_pin_of_a_cloned_hit_cannot_end_the_loan_of_another() {
     let store = store_with_value();
     let mut stray = fetch(&store, b"k", NOW, |hit| hit.clone().pin()).unwrap();
     assert_refused_while_sending(&store, pin(&store, b"k", NOW).unwrap(), || {
-        store.send_pinned(&mut stray, &mut Vec::new(), b"", |_| 0);
+        store.send_pinned([(&mut stray, &b""[..])], &mut Vec::new(), |_| 0);
     });
 }
 

@@ -12,7 +12,7 @@ use crate::flash::{FlashBucket, FlashPages, PickRule};
 use crate::item::State;
 use crate::memory::geometry::Geometry;
 use crate::testing::{self, value_of};
-use crate::{Build, LruPolicy, Put, PutStatus, Store, StoreMemory};
+use crate::{Build, LruPolicy, Put, PutStatus, SharedDictionaries, Store, StoreMemory};
 use Policy::{Disabled, Flat, NoEviction, S3Fifo, Segmented, VolatileTtl};
 
 macro_rules! promises {
@@ -290,7 +290,8 @@ impl Cache {
     /// As in larderd, values that can move to flash are not compressed.
     fn enable_compression(&self) {
         let size_max = if self.case.has_flash { 512 } else { 1 << 20 };
-        self.store.set_packing(size_max);
+        self.store
+            .set_compression(size_max, SharedDictionaries::Allowed);
         self.store.compress_with(text(SMALL));
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use larder::store::flash::{FlashBucket, FlashPages, PickRule};
-use larder::store::{Put, PutStatus, Store};
+use larder::store::{Put, PutStatus, SharedDictionaries, Store};
 use larder::time::Now;
 
 use super::workload::{Device, Flash, whole};
@@ -30,7 +30,7 @@ impl SimulatedFlash {
         pages.open(0, 1, FlashBucket::Default);
         store.set_flash(Some(Arc::clone(&pages)));
         // As in the daemon, values that can move to flash are not compressed.
-        store.set_packing(flash.item_size);
+        store.set_compression(flash.item_size, SharedDictionaries::Allowed);
         let mut tier = Self {
             pages,
             rule: PickRule {

@@ -123,7 +123,7 @@ impl FlashWriter {
     /// for compaction.
     fn must_drop(&self) -> bool {
         let store = &self.shared.store;
-        store.evicts() && !store.has_free_memory()
+        store.evicts() && !store.has_free_memory_after(0)
     }
 
     /// Returns a free flash page for a bucket. If none is free and memory is full, this drops the oldest page and
@@ -314,7 +314,7 @@ impl FlashWriter {
         let store = &self.shared.store;
         // With -M (no evictions) nothing may be lost, so do not rely on free memory: clients could fill it up during
         // the compaction.
-        if !store.evicts() || !store.has_free_memory() {
+        if !store.evicts() || !store.has_free_memory_after(0) {
             return false;
         }
         let totals = store.totals();
