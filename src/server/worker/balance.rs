@@ -125,7 +125,7 @@ impl Worker {
 
     /// Gives a connection its final worker, if its assignment is provisional and it is long-lived or busy.
     #[inline(never)]
-    pub(super) fn rebalance(&mut self, key: usize) {
+    pub(super) fn reassign_if_due(&mut self, key: usize) {
         let connection = &self.connections[key];
         let info = &connection.info;
         let age_s = self.now.uptime_s.saturating_sub(info.accepted.now_s);

@@ -48,8 +48,8 @@ impl Store {
         let mut may_drop_uploads = is_request;
         for attempt in 0..may_evict.attempts_max() {
             let mut shard = self.lock(number, now);
-            if is_request && shard.eviction.wants_rebalancing() {
-                self.rebalance(number, shard, now);
+            if is_request && shard.eviction.wants_upkeep() {
+                self.run_upkeep(number, shard, now);
                 shard = self.lock(number, now);
             }
             let error = match step(&mut shard, Attempt::Ordinary) {

@@ -17,7 +17,7 @@ use crate::cluster::own_keys::{NODE_CHANGE, is_own_key};
 use crate::protocol::client::Fields;
 use crate::protocol::client::archive::LINE_END;
 
-/// The timeout for catching up with a server's change log.
+/// The timeout for reading a server's change log to its end.
 const FEED_SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +65,7 @@ struct FeedState {
     flushes: HashMap<(usize, Option<Vec<u8>>), Instant>,
     /// The id of this program's own connection on each server. Changes made through it are ignored.
     own: HashMap<usize, u64>,
-    /// The servers whose feed has caught up: the event for the latest write of the `probe` key has arrived.
+    /// The servers whose feed is current: the event for the latest write of the `probe` key has arrived.
     synced: HashSet<usize>,
     error: Option<ClientError>,
     /// Servers whose feed has failed.

@@ -14,7 +14,7 @@ use crate::config::Config;
 use crate::limits::SCRATCH_SIZE;
 use crate::net::socket_buffers;
 use crate::server::worker::balance::Assignment;
-use crate::server::worker::catch_up::{ARRIVAL_GAP, CatchUp, CatchingUp};
+use crate::server::worker::barrier::{ARRIVAL_GAP, Barrier, PendingBarrier};
 use crate::server::worker::connection_table::{
     AcceptInfo, BoundAddress, ConnectionTable, ListenerInfo,
 };
@@ -234,7 +234,7 @@ fn after_a_stall_the_rest_of_a_pipeline_is_awaited_for_a_limited_time() {
     let key = connections.insert(accept(&server, socket.into()));
     let start = Instant::now();
     let patience_end = start + Duration::from_secs(1);
-    let ask = || CatchingUp::new(CatchUp::new(patience_end));
+    let ask = || PendingBarrier::new(Barrier::new(patience_end));
     assert!(ask().poll_done(&connections, start));
 
     connections[key].inbound.keep(b"delete sessi");

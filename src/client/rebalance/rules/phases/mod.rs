@@ -39,14 +39,14 @@ use crate::protocol::client::archive::ListedItem;
 /// The longest that one round of forwarding client writes waits for the first write.
 const CHANGE_POLL_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The migration has caught up with client writes once a round of forwarding them takes less than this.
+/// The writes of clients count as drained once a round of forwarding them takes less than this.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
-/// How long the migration may take to catch up with client writes.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the migration may take to drain the writes of clients.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a scan may lag behind client writes, and how long resyncs are repeated once the new list is published.
-/// Giving up costs more there than it does in [`CATCH_UP_TIMEOUT`], so a burst of writes must not cause it.
+/// Giving up costs more there than it does in [`DRAIN_TIMEOUT`], so a burst of writes must not cause it.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How often publishing may miss its deadline for starting.
@@ -160,7 +160,7 @@ pub(crate) struct Rebalance<'p> {
     is_interrupted: bool,
     /// The nodes whose items have all been synchronized since the last interruption.
     pub(super) scanned: BTreeSet<NodeIndex>,
-    /// When the migration last caught up with client writes.
+    /// When the migration last drained the writes of clients.
     synced: Duration,
     /// Set if the last rebalance has left duplicates, and the hashing scheme is still unknown.
     pub(super) duplicates: Option<Duplicates>,
@@ -228,7 +228,7 @@ impl<'p> Rebalance<'p> {
             self.store_record(RebalanceStage::Migrating).await?;
         }
         self.sync_all(ListFrom::Start).await?;
-        self.catch_up(None).await?;
+        self.drain_writes(None).await?;
         self.store_record(RebalanceStage::Published).await?;
         self.finish().await
     }
@@ -690,8 +690,8 @@ impl<'p> Rebalance<'p> {
         self.set_cas(updates).await
     }
 
-    /// Forwards client writes until the time `until`, if one is given, and then until the migration has caught up.
-    async fn catch_up(&mut self, until: Option<Duration>) -> ClientResult<()> {
+    /// Forwards client writes until the time `until`, if one is given, and then until they are drained.
+    async fn drain_writes(&mut self, until: Option<Duration>) -> ClientResult<()> {
         let until = until.unwrap_or_else(|| self.channel.now.get());
         // A full resync of a large cache takes longer than the timeout, so the timeout starts after the first one.
         let mut resynced_at = None;
@@ -703,7 +703,7 @@ impl<'p> Rebalance<'p> {
             while std::mem::take(&mut self.is_incomplete) {
                 let timeout = match self.is_published {
                     true => OVERLOAD_TIMEOUT,
-                    false => CATCH_UP_TIMEOUT,
+                    false => DRAIN_TIMEOUT,
                 };
                 if resynced_at.is_some_and(|at| self.channel.now.get() > at + timeout) {
                     return Err(TOO_MANY_WRITES);
@@ -715,7 +715,7 @@ impl<'p> Rebalance<'p> {
                 }
             }
             let now = self.channel.now.get();
-            let is_late = now > resynced_at.unwrap_or(until) + CATCH_UP_TIMEOUT;
+            let is_late = now > resynced_at.unwrap_or(until) + DRAIN_TIMEOUT;
             if !left.is_zero() || !self.pending.is_empty() && !is_late {
                 continue;
             }
@@ -769,7 +769,7 @@ impl<'p> Rebalance<'p> {
         }
         // Start publishing only while the migration is at most `LAG_MAX` behind the client writes. If this process was
         // suspended, the writes made meanwhile are thus migrated first. The limit must not be stricter than the one in
-        // `catch_up`, or publishing might never start.
+        // `drain_writes`, or publishing might never start.
         let mut miss_count = 0;
         loop {
             match self.channel.publish(self.synced + LAG_MAX).await {
@@ -778,13 +778,13 @@ impl<'p> Rebalance<'p> {
                 PublishState::InProgress => self.is_published = true,
                 PublishState::Done => break,
             }
-            self.catch_up(None).await?;
+            self.drain_writes(None).await?;
         }
         self.is_published = true;
         // Clients may have fetched the old list until this moment, so the refresh interval starts now.
         let until = self.channel.now.get() + self.options.refresh;
-        self.catch_up(Some(until)).await?;
-        self.catch_up(None).await?;
+        self.drain_writes(Some(until)).await?;
+        self.drain_writes(None).await?;
         self.channel.check_list().await;
         Ok(())
     }
@@ -812,7 +812,7 @@ impl<'p> Rebalance<'p> {
         self.unconfirmed.clear();
         self.scanned.clear();
         self.is_incomplete = true;
-        self.catch_up(None).await?;
+        self.drain_writes(None).await?;
         self.is_interrupted = false;
         Ok(())
     }

@@ -81,40 +81,40 @@ fn run(
 }
 
 /// Catches up with a change feed that loses events this many times. Each full resync outlasts the timeout.
-fn catch_up_after_losses(loss_count: u32, is_published: bool) -> Result<(), String> {
+fn drain_after_losses(loss_count: u32, is_published: bool) -> Result<(), String> {
     let load = Load {
         loss_count,
-        listing_time: 2 * CATCH_UP_TIMEOUT,
+        listing_time: 2 * DRAIN_TIMEOUT,
         chunk_count: 1,
         ..Load::default()
     };
     run(load, async |rebalance| {
         rebalance.is_published = is_published;
-        rebalance.catch_up(None).await
+        rebalance.drain_writes(None).await
     })
 }
 
 #[test]
 fn one_long_resync_does_not_count_as_falling_behind() {
-    let catch_up = |loss_count| {
+    let drain = |loss_count| {
         let load = Load {
             loss_count,
-            listing_time: 9 * CATCH_UP_TIMEOUT,
+            listing_time: 9 * DRAIN_TIMEOUT,
             ..Load::default()
         };
-        run(load, async |it| it.catch_up(None).await)
+        run(load, async |it| it.drain_writes(None).await)
     };
-    assert!(catch_up(1).is_ok());
-    assert!(catch_up(2).is_err());
+    assert!(drain(1).is_ok());
+    assert!(drain(2).is_err());
 }
 
 #[test]
 fn resyncs_end_if_the_feed_loses_events_during_each() {
     for is_published in [false, true] {
-        let error = catch_up_after_losses(u32::MAX, is_published).unwrap_err();
+        let error = drain_after_losses(u32::MAX, is_published).unwrap_err();
         assert!(error.contains("fewer writes"), "{error}");
     }
-    assert_eq!(catch_up_after_losses(4, true), Ok(()));
+    assert_eq!(drain_after_losses(4, true), Ok(()));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_resumed_rebalance_finishes_although_it_lags() {
     };
     let resumed = run(load, async |rebalance| {
         rebalance.is_published = true;
-        rebalance.catch_up(None).await?;
+        rebalance.drain_writes(None).await?;
         rebalance.publish().await
     });
     assert_eq!(resumed, Ok(()));
