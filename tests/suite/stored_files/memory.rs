@@ -24,6 +24,7 @@ fn memory_files_of_all_versions_open_whole_and_stay_whole() {
     larder_test_support::long_running!();
     for version in [
         "0.1.0", "0.2.0", "002", "003", "004", "005", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
+        "0.13.0",
     ] {
         let folder = unpacked(&format!("memory-{version}.tar.gz"));
         // The second start opens what this version has saved.
@@ -72,6 +73,7 @@ fn memory_of_all_versions_in_the_fd_store_opens_whole() {
     needs!("python3");
     for version in [
         "0.1.0", "0.2.0", "002", "0.4.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
+        "0.13.0",
     ] {
         let folder = unpacked(&format!("kept-memory-{version}.tar.gz"));
         let mut file = File::options();
@@ -121,7 +123,7 @@ fn the_beginning_of_a_memory_file_changes_only_with_its_number() {
     let server = start(folder.path());
     store_items(&mut server.connect());
     stop(server);
-    let stored = unpacked("memory-0.12.0.tar.gz");
+    let stored = unpacked("memory-0.13.0.tar.gz");
     assert_eq!(
         beginning(folder.path()),
         beginning(stored.path()),

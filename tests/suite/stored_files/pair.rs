@@ -20,7 +20,7 @@ const PRIMARY: Node = ("primary", FIRST.1);
 const STANDBY: Node = ("standby", SECOND.1);
 
 /// The releases, and the files in their archives.
-const RECORDINGS: [(&str, Persistence); 13] = [
+const RECORDINGS: [(&str, Persistence); 15] = [
     ("0.6.0", MEMORY_FILE),
     ("0.7.0", MEMORY_FILE),
     ("0.7.0", SNAPSHOT),
@@ -34,6 +34,8 @@ const RECORDINGS: [(&str, Persistence); 13] = [
     ("0.11.0", SNAPSHOT),
     ("0.12.0", MEMORY_FILE),
     ("0.12.0", SNAPSHOT),
+    ("0.13.0", MEMORY_FILE),
+    ("0.13.0", SNAPSHOT),
 ];
 
 fn start(directory: &Path, (name, ip): Node, (option, extension): Persistence) -> Server {
