@@ -2,7 +2,7 @@
 //!
 //! The packaged units empty the file, send SIGHUP, and wait for a line. A second process could not check the settings
 //! instead, because it may not see the same files, as with `LoadCredential=`. The name has the unit's invocation ID, so
-//! the file of an earlier process is never taken for that of a release which does not write it.
+//! the file of an earlier process is never taken for that of a process which could not create its own.
 
 use std::fs::{self, File};
 use std::io::Write;

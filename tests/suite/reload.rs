@@ -5,11 +5,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use tempfile::TempDir;
+
 use crate::acl::log_in;
-use crate::admin::{admin_address, get, scrape, start};
+use crate::admin::{admin_address, get, scrape};
 use crate::support::cli::larder;
 use crate::support::process::{is_root, wait_until};
-use crate::support::server::{free_port, remove_test_variables};
+use crate::support::server::{free_port, remove_test_variables, run as run_larderd};
 use crate::support::third_party::{root, run};
 use crate::support::tier::skip;
 use crate::support::{Authority, Server, path_text, text_file};
@@ -25,13 +27,39 @@ fn reload_scripts(unit: &str) -> Vec<String> {
         .collect()
 }
 
-/// Does what `systemctl reload` does, and waits for the daemon. The error is the output of the failed command.
-/// Without a runtime directory, the daemon writes no result, like those up to release 0.8.0.
-fn reload(server: &Server) -> Result<(), String> {
-    reload_in_unit(server, &[])
+/// The runtime directory and the environment that systemd gives a unit.
+struct Unit(TempDir);
+
+impl Unit {
+    fn new() -> Self {
+        Self(tempfile::tempdir().expect("a directory"))
+    }
+
+    fn environment(&self) -> [(&str, &str); 2] {
+        let directory = path_text(self.0.path());
+        [("RUNTIME_DIRECTORY", directory), ("INVOCATION_ID", "1")]
+    }
+
+    fn start(&self, flags: &[&str]) -> Server {
+        let flags = [&["-v", "--admin=127.0.0.1:0"], flags].concat();
+        Server::start_with(&flags, &self.environment())
+    }
+
+    fn try_reload(&self, server: &Server) -> bool {
+        try_reload(server, &self.environment())
+    }
+
+    /// Returns what the daemon has logged during a reload that must fail.
+    #[track_caller]
+    fn fail_reload(&self, server: &Server) -> String {
+        let before = server.log().len();
+        assert!(!self.try_reload(server), "{}", server.log());
+        server.log().split_off(before)
+    }
 }
 
-fn reload_in_unit(server: &Server, environment: &[(&str, &str)]) -> Result<(), String> {
+/// Does what `systemctl reload` does, and waits for the daemon. Returns whether the unit's commands have succeeded.
+fn try_reload(server: &Server, environment: &[(&str, &str)]) -> bool {
     let finished = || {
         let log = server.log();
         log.matches("settings reloaded").count() + log.matches("reload failed").count()
@@ -39,18 +67,17 @@ fn reload_in_unit(server: &Server, environment: &[(&str, &str)]) -> Result<(), S
     let before = finished();
     let scripts = reload_scripts("larderd.service");
     assert_eq!(scripts, reload_scripts("larderd@.service"));
-    let result = scripts.iter().try_for_each(|script| {
+    let has_succeeded = scripts.iter().all(|script| {
         let mut shell = Command::new("sh");
         remove_test_variables(&mut shell);
         shell
             .args(["-c", script])
             .envs(environment.iter().copied())
             .env("MAINPID", server.pid().to_string());
-        let (code, output) = run(&mut shell, "");
-        if code == Some(0) { Ok(()) } else { Err(output) }
+        run(&mut shell, "").0 == Some(0)
     });
     assert!(wait_until(|| finished() > before), "{}", server.log());
-    result
+    has_succeeded
 }
 
 fn metric(server: &Server) -> String {
@@ -62,10 +89,11 @@ fn metric(server: &Server) -> String {
 #[track_caller]
 fn damage_and_repair(options: &str, file: &Path, part: &str) {
     let options = format!("--public-metrics {options}").replace("FILE", path_text(file));
-    let (server, _) = start(&options.split(' ').collect::<Vec<_>>());
+    let unit = Unit::new();
+    let server = unit.start(&options.split(' ').collect::<Vec<_>>());
     let valid = fs::read(file).expect("a file");
     fs::remove_file(file).expect("a file");
-    let reason = reload(&server).expect_err(&options);
+    let reason = unit.fail_reload(&server);
     assert!(reason.contains(path_text(file)), "{reason}");
     let log = server.log();
     assert!(
@@ -76,7 +104,7 @@ fn damage_and_repair(options: &str, file: &Path, part: &str) {
     assert_eq!(metric(&server), "1", "{options}");
 
     fs::write(file, valid).expect("a file");
-    assert_eq!(reload(&server), Ok(()), "{options}");
+    assert!(unit.try_reload(&server), "{options}");
     assert_eq!(metric(&server), "0", "{options}");
 }
 
@@ -136,11 +164,7 @@ fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
         let before = server.log().len();
-        assert_eq!(
-            reload_in_unit(&server, &environment).is_ok(),
-            is_usable,
-            "{settings}"
-        );
+        assert_eq!(try_reload(&server, &environment), is_usable, "{settings}");
         let log = server.log().split_off(before);
         assert_eq!(
             log.contains("the next start would fail"),
@@ -157,7 +181,8 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
     }
     let config = text_file("");
     fs::set_permissions(config.path(), fs::Permissions::from_mode(0o644)).expect("a file");
-    let server = Server::start(&["-v", "-u", "nobody", "--config", path_text(config.path())]);
+    let unit = Unit::new();
+    let server = unit.start(&["-u", "nobody", "--config", path_text(config.path())]);
     let only_for_root = text_file("app:0123456789abcdef\n");
     let file = path_text(only_for_root.path());
     for (settings, is_usable) in [
@@ -181,8 +206,7 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
         let before = server.log().len();
-        // The unit also checks the files by itself, as root. What matters here is the verdict of the daemon.
-        let _checked = reload(&server);
+        assert_eq!(unit.try_reload(&server), is_usable, "{settings}");
         let log = server.log().split_off(before);
         let has_failed = log.contains("the next start would fail");
         assert_eq!(has_failed, !is_usable, "{settings}: {log}");
@@ -196,15 +220,19 @@ fn check_config_accepts_a_missing_node_list_if_the_node_can_start_from_its_state
         let file = directory.path().join("nodes");
         let state = directory.path().join("state");
         fs::write(&file, format!("127.0.0.1:{}\n", free_port())).expect("a file");
-        let (server, _) = start(&[
+        let flags = [
             option,
             path_text(&file),
             "--cluster-state",
             path_text(&state),
-        ]);
+        ];
+        let unit = Unit::new();
+        let server = unit.start(&flags);
         fs::remove_file(&file).expect("a file");
-        assert_eq!(reload(&server), Ok(()));
+        unit.fail_reload(&server);
         assert_eq!(metric(&server), "1");
+        let check = run_larderd(&[&flags[..], &["-uroot", "--check-config"]].concat(), &[]);
+        assert_eq!(check.code, Some(0), "{}", check.stderr);
     }
 }
 
@@ -223,7 +251,9 @@ fn credentials_are_reloaded_despite_a_mistake_in_the_settings() {
     let (server, _) = Server::start_with_tls_port(&authority, &flags);
     fs::write(config.path(), "-m many\n").expect("a file");
     fs::write(users.path(), "new:secret\n").expect("a file");
-    assert!(reload(&server).is_err_and(|reason| reason.contains("-m")));
+    // Without a runtime directory, the unit only sends the signal.
+    assert!(try_reload(&server, &[]));
+    assert!(server.log().contains("reload failed  parts=settings "));
     log_in(&mut server.connect(), "new", "secret");
     assert_ne!(
         server.connect().command("set _ 0 0 10\r\nold secret"),
@@ -236,13 +266,8 @@ fn credentials_are_reloaded_despite_a_mistake_in_the_settings() {
 fn doctor_and_the_dashboard_report_a_refused_value_until_it_is_corrected() {
     larder_test_support::long_running!();
     let config = text_file("-c 100\n");
-    let flags = [
-        "-v",
-        "--admin=127.0.0.1:0",
-        "--config",
-        path_text(config.path()),
-    ];
-    let server = Server::start(&flags);
+    let unit = Unit::new();
+    let server = unit.start(&["--config", path_text(config.path())]);
     let files_max = fs::read_to_string("/proc/sys/fs/nr_open").expect("a limit");
     let lacks_files = files_max.trim().parse::<u64>().expect("a number") < 5_000_000;
     // A second reload must not take a refused value for applied.
@@ -253,7 +278,7 @@ fn doctor_and_the_dashboard_report_a_refused_value_until_it_is_corrected() {
         ("-c 200", false),
     ] {
         fs::write(config.path(), format!("{setting}\n")).expect("a file");
-        assert_eq!(reload(&server), Ok(()));
+        assert_eq!(unit.try_reload(&server), !is_refused, "{setting}");
         let doctor = larder(&server.address().to_string(), &["doctor"], b"");
         let doctor = String::from_utf8(doctor.stdout).expect("text");
         for text in [doctor, get(admin_address(&server), "/").body] {
@@ -296,7 +321,7 @@ fn a_reload_reports_the_result_of_the_running_daemon() {
         ("-I 4m", true),
     ] {
         fs::write(&settings, text).expect("a file");
-        assert_eq!(reload_in_unit(&server, &unit).is_ok(), is_applied, "{text}");
+        assert_eq!(try_reload(&server, &unit), is_applied, "{text}");
     }
 }
 
@@ -306,7 +331,9 @@ fn a_reload_logs_an_edit_that_another_source_overrides() {
     let config = text_file(unedited);
     let path = path_text(config.path());
     let flags = ["--config", path, "-v", "-m", "16"];
-    let server = Server::start_with(&flags, &[("LARDER_CONN_LIMIT", "100")]);
+    let unit = Unit::new();
+    let environment = [&unit.environment()[..], &[("LARDER_CONN_LIMIT", "100")]].concat();
+    let server = Server::start_with(&flags, &environment);
     let memory = format!("name=memory-limit line={path}:1 by=command line");
     let connections = format!("name=conn-limit line={path}:2 by=environment LARDER_CONN_LIMIT");
     for (text, expected) in [
@@ -323,7 +350,7 @@ fn a_reload_logs_an_edit_that_another_source_overrides() {
     ] {
         let before = server.log().len();
         fs::write(path, text).expect("a file");
-        assert_eq!(reload(&server), Ok(()), "{text}");
+        assert!(unit.try_reload(&server), "{text}");
         let log = server.log();
         let lines = log[before..].lines();
         let logged = lines.filter_map(|line| Some(line.split_once("is overridden  ")?.1));
