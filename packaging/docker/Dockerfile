@@ -18,12 +18,9 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends busybox netcat-openbsd procps \
     && rm -rf /var/lib/apt/lists/* \
     && ln -s /bin/busybox /usr/local/bin/pidof
-# larder is a second name of the account and the group memcache. As in memcached's image, the home directory is
-# writable, because Zulip keeps its SASL files there.
+# As in memcached's image, the home directory is writable, because Zulip keeps its SASL files there.
 RUN groupadd --gid 11211 memcache \
     && useradd --gid 11211 --uid 11211 --shell /usr/sbin/nologin memcache \
-    && groupadd --non-unique --gid 11211 larder \
-    && useradd --non-unique --gid 11211 --uid 11211 --home-dir /home/memcache --shell /usr/sbin/nologin larder \
     && install -d -o 11211 -g 11211 -m 0755 /home/memcache \
     && install -d -o 11211 -g 11211 -m 0750 /var/lib/larder
 COPY --from=build /src/target/release/larderd /src/target/release/larder /usr/local/bin/

@@ -135,12 +135,11 @@ assert_zulip_authenticates() {
         ! LARDER_PASSWORD=wrong larder --binary get greeting 2> /dev/null' < /dev/null > /dev/null || fail 'authentication'
 }
 
-# What derived images and health checks expect of the official images, and of earlier releases of this one.
+# What derived images and health checks expect of the official images.
 # shellcheck disable=SC2016 # for the shell in the container
 health_checks() {
     local checks=(
         'test "$(id -un):$(id -gn):$(id -u):$(id -g)" = memcache:memcache:11211:11211'
-        'test "$(id -u larder):$(getent group larder | cut -d : -f 3)" = 11211:11211'
         'test "$HOME" = /home/memcache && touch "$HOME/file"'
         'test "$(pidof memcached) $(pidof larderd) $(pgrep -x memcached)" = "1 1 1"'
         'nc -z localhost 11211'
