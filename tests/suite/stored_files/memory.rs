@@ -23,8 +23,18 @@ fn start(folder: &Path) -> Server {
 fn memory_files_of_all_versions_open_whole_and_stay_whole() {
     larder_test_support::long_running!();
     for version in [
-        "0.1.0", "0.2.0", "002", "003", "004", "005", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
+        "0.1.0",
+        "0.2.0",
+        "002",
+        "003",
+        "004",
+        "005",
+        "0.9.0",
+        "0.10.0",
+        "0.11.0",
+        "0.12.0",
         "0.13.0",
+        "006-small",
     ] {
         let folder = unpacked(&format!("memory-{version}.tar.gz"));
         // The second start opens what this version has saved.
@@ -102,6 +112,8 @@ type Shard = (u64, u64, u32, u32, Vec<Page>, Vec<Queue>);
 /// Number, use for new values, and text.
 type Dictionaries = Vec<(u8, bool, Vec<u8>)>;
 
+type ArenaShift = u32;
+
 type Meta = ([u8; 16], u32, i64, Beginning, [u64; 4], Vec<Shard>);
 
 /// The marks of both files, and the beginning of `FILE.meta`.
@@ -111,7 +123,7 @@ fn beginning(folder: &Path) -> ([u8; 16], Vec<u8>, Beginning) {
     file.read_exact(&mut mark).expect("a mark");
     let meta = fs::read(folder.join("fx-m.meta")).expect("metadata");
     let (meta_mark, rest) = meta.split_at(16);
-    let (contents, digest): ((Meta, Dictionaries), _) =
+    let (contents, digest): ((Meta, Dictionaries, ArenaShift), _) =
         postcard::take_from_bytes(rest).expect(CHANGED);
     assert_eq!(digest.len(), 32, "{CHANGED}");
     (mark, meta_mark.to_vec(), contents.0.3)
@@ -123,7 +135,7 @@ fn the_beginning_of_a_memory_file_changes_only_with_its_number() {
     let server = start(folder.path());
     store_items(&mut server.connect());
     stop(server);
-    let stored = unpacked("memory-0.13.0.tar.gz");
+    let stored = unpacked("memory-006-small.tar.gz");
     assert_eq!(
         beginning(folder.path()),
         beginning(stored.path()),
