@@ -136,6 +136,6 @@ pub(super) fn verbosity(state: &AdminState, request: &HttpRequest<'_>) -> Action
     let level = request.number("level", None);
     let level = level.filter(|level| *level <= VERBOSITY_MAX);
     let level = level.ok_or((HttpStatus::BadRequest, "?level= must be 0, 1 or 2"))?;
-    state.shared.change_verbosity(level);
+    state.shared.override_settings(|it| it.verbosity = level);
     Ok(format!("the log level is {level}"))
 }

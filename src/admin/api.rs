@@ -136,7 +136,7 @@ pub(super) fn effective_settings(state: &AdminState) -> Vec<EffectiveSetting> {
     let at_start = &state.shared.start_config;
     // Build this only once, because it queries the system for the number of cores.
     let default = Config::default();
-    let config = state.shared.current_config();
+    let config = state.shared.runtime_config.effective();
     let settings = flags::all().zip(&state.sources).map(|(setting, source)| {
         let value = (setting.show)(&config);
         let is_changed = value != (setting.show)(at_start);

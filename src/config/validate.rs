@@ -6,6 +6,7 @@ use super::cluster::ClusterSource;
 use super::tls::{ListenTls, verify};
 use super::value::show_bytes;
 use super::{BindingProtocol, Config, Listen};
+use crate::store::LruConfig;
 use crate::util::host_memory::UsableMemory;
 
 /// Returns an error for each combination of settings that contradict each other.
@@ -150,16 +151,39 @@ fn size_errors(config: &Config) -> impl Iterator<Item = String> + use<> {
             format!("-o slab_sizes: {slab_size_max} is above {chunk_max}"),
         ),
         (
-            hot + warm > 80,
+            exceeds_queue_share(&store.lru),
             format!("-o hot_lru_pct={hot},warm_lru_pct={warm}: the sum must not be above 80"),
         ),
         (
-            store.lru.temporary_ttl_s.is_some() && !store.lru.maintainer,
+            lacks_maintainer(&store.lru),
             "-o temporary_ttl: needs lru_maintainer, which is disabled".to_owned(),
         ),
     ];
     let errors = errors.into_iter().filter(|(is_wrong, _)| *is_wrong);
     errors.map(|(_, text)| text)
+}
+
+fn exceeds_queue_share(lru: &LruConfig) -> bool {
+    lru.hot_percent + lru.warm_percent > 80
+}
+
+fn lacks_maintainer(lru: &LruConfig) -> bool {
+    lru.temporary_ttl_s.is_some() && !lru.maintainer
+}
+
+impl Config {
+    /// Returns to the `configured` value where that of a command has become invalid beside a reloaded setting.
+    pub(crate) fn drop_contradicting_overrides(&mut self, configured: &Self) {
+        let lru = &mut self.store.lru;
+        let configured = &configured.store.lru;
+        if exceeds_queue_share(lru) {
+            lru.hot_percent = configured.hot_percent;
+            lru.warm_percent = configured.warm_percent;
+        }
+        if lacks_maintainer(lru) {
+            lru.temporary_ttl_s = configured.temporary_ttl_s;
+        }
+    }
 }
 
 fn check_tls(config: &Config) -> Result<(), String> {

@@ -31,10 +31,6 @@ pub(super) fn start(verbosity: u8) {
         .try_init();
     // Fails only in tests that run two daemons in one process.
     drop(built);
-    set_verbosity(verbosity);
-}
-
-pub(super) fn set_verbosity(verbosity: u8) {
     log::set_max_level(log_level(verbosity));
 }
 

@@ -30,6 +30,7 @@ pub(super) const MEMORY: &[Setting] = &[
             Ok(())
         },
         show: |config| (config.store.memory_limit >> 20).to_string(),
+        copy: copy!(store.memory_limit, is_memory_limit_auto),
         reload: true,
         stat: stat_raw!("maxbytes", store.memory_limit),
         ..ROW
@@ -265,6 +266,7 @@ pub(super) const EVICTION: &[Setting] = &[
             Ok(())
         },
         show: |config| format_bool(config.store.lru.maintainer),
+        copy: copy!(store.lru.maintainer, store.lru.segmented),
         reload: true,
         stat: stat("lru_maintainer_thread"),
         ..ROW
@@ -331,6 +333,7 @@ pub(super) const EVICTION: &[Setting] = &[
         },
         clear: Some(|config| config.store.grace.periods.clear()),
         show: |config| show_times(&config.store.grace.periods),
+        copy: copy!(store.grace.periods),
         reload: true,
         ..ROW
     },
@@ -356,6 +359,7 @@ pub(super) const EVICTION: &[Setting] = &[
         },
         clear: Some(|config| config.wait.clear()),
         show: |config| show_times(&config.wait),
+        copy: copy!(wait),
         reload: true,
         ..ROW
     },

@@ -5,6 +5,15 @@
 //! in this directory hold the rows by topic; `compatibility.rs` has the memcached options that are accepted but
 //! ignored, and `cost.rs` says what changing a setting costs.
 
+/// The `copy` of a row whose `apply` writes these fields.
+macro_rules! copy {
+    ($($($field:ident).+),+) => {
+        Some(|from, to| {
+            $(to.$($field).+.clone_from(&from.$($field).+);)+
+        })
+    };
+}
+
 /// Builds the row for one field of [`Config`] from the value's placeholder in the help, a parser and a formatter.
 macro_rules! field {
     ($value:literal, $($field:ident).+, |$text:ident| $read:expr, |$content:ident| $show:expr) => {
@@ -18,6 +27,7 @@ macro_rules! field {
                 let $content = &config.$($field).+;
                 $show
             },
+            copy: copy!($($field).+),
             ..$crate::config::flags::ROW
         }
     };
@@ -125,6 +135,8 @@ pub struct Setting {
     pub apply: fn(&mut Config, &str) -> Result<()>,
     /// Formats the current value in the form that `apply` accepts. Returns an empty string if the setting is unset.
     pub show: fn(&Config) -> String,
+    /// Copies the value from the first `Config` to the second. A reloadable setting needs it.
+    copy: Option<fn(&Config, &mut Config)>,
     /// Text for a default that depends on the machine or on other settings.
     pub default: Option<&'static str>,
     /// SIGHUP applies a new value without a restart.
@@ -194,6 +206,7 @@ const ROW: Setting = Setting {
     help: "",
     apply: |_, _| Ok(()),
     show: |_| String::new(),
+    copy: None,
     default: None,
     reload: false,
     stat: None,
@@ -218,6 +231,11 @@ impl Setting {
     pub(super) fn variables(&self) -> impl Iterator<Item = String> {
         let former = self.former_name().map(variable_of);
         former.into_iter().chain([self.environment()])
+    }
+
+    /// Gives a reloadable setting the value that it has in `from`.
+    pub(crate) fn copy_value(&self, from: &Config, to: &mut Config) {
+        self.copy.expect("a reloadable setting has `copy`")(from, to);
     }
 
     /// The value that is implied when the option is given without a value.
@@ -285,6 +303,11 @@ pub fn all() -> impl Iterator<Item = &'static Setting> {
     GROUPS.into_iter().flat_map(|(_, rows)| rows)
 }
 
+/// The settings that have different values in `old` and `new`.
+pub(crate) fn differing(old: &Config, new: &Config) -> impl Iterator<Item = &'static Setting> {
+    all().filter(|setting| (setting.show)(old) != (setting.show)(new))
+}
+
 pub fn by_name(name: &str) -> Option<(usize, &'static Setting)> {
     let is_named = |setting: &Setting| setting.name == name || setting.former_name() == Some(name);
     all().enumerate().find(|(_, setting)| is_named(setting))
@@ -333,3 +356,30 @@ pub const PRESETS: &[Preset] = &[
         meaning: "No automatic page moves.",
     },
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_reloadable_setting_can_be_copied() {
+        for setting in all().filter(|setting| setting.reload) {
+            assert!(setting.copy.is_some(), "{}", setting.name);
+        }
+    }
+
+    #[test]
+    fn changes_are_divided_by_whether_they_need_a_restart() {
+        let old = Config::default();
+        let mut new = old.clone();
+        new.verbosity = 2;
+        new.tcp_port = 5;
+        new.store.memory_limit = 128 << 20;
+        let changes = differing(&old, &new).map(|setting| (setting.name, setting.reload));
+        assert_eq!(
+            changes.collect::<Vec<_>>(),
+            [("port", false), ("memory-limit", true), ("verbose", true)]
+        );
+        assert_eq!(differing(&old, &old).count(), 0);
+    }
+}

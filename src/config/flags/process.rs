@@ -154,6 +154,7 @@ pub(super) const ADMIN: &[Setting] = &[
         apply: |config, text| silence::add_checks(&mut config.silenced_checks, text),
         clear: Some(|config| config.silenced_checks.clear()),
         show: |config| config.silenced_checks.join(","),
+        copy: copy!(silenced_checks),
         reload: true,
         ..ROW
     },

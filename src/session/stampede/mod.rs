@@ -41,7 +41,7 @@ const KEY_COUNT_MAX: usize = 1000;
 
 impl Shared {
     /// Applies `--wait`.
-    pub fn set_wait(&self, rules: &PrefixTimes) {
+    pub(super) fn set_wait(&self, rules: &PrefixTimes) {
         // The filter comes first. Otherwise a get could wait under a new rule while writes still skip its key.
         let prefixes = rules.rules().iter().map(|rule| &*rule.prefix);
         self.miss_wait.filter.set(prefixes);

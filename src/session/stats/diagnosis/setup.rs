@@ -34,7 +34,7 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     let sockets = config.udp_listen();
     let sockets = sockets.iter().filter(|listen| !listen.is_local());
     let udp = sockets.max_by_key(|listen| network.scope_of(&listen.host));
-    let replaced_limit = *shared.runtime_config.replaced_memory_limit.lock();
+    let configured = shared.runtime_config.configured();
     let pending = shared.runtime_config.pending_settings.lock();
     let open_listener = users.and_then(Users::open_listener);
     SetupStats {
@@ -46,7 +46,7 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
         silenced_checks: list(&checks),
         setting_conflicts: list(&conflicts),
         failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),
-        configured_maxbytes: replaced_limit.unwrap_or(config.store.memory_limit),
+        configured_maxbytes: configured.store.memory_limit,
         advisable_maxbytes: Some(config.advisable_limit(usable_memory("self"))),
         needed_open_files: *shared.runtime_config.needed_open_files.lock(),
         exposed_address: host.unwrap_or(NONE).to_owned(),
