@@ -99,7 +99,7 @@ pub(super) fn flush_prefix(state: &AdminState, request: &HttpRequest<'_>) -> Act
 
 fn flush(state: &AdminState, prefix: Option<&[u8]>) -> Result<(), (HttpStatus, &'static str)> {
     let shared = &*state.shared;
-    if !shared.start_config.flush_enabled {
+    if !shared.settings.at_startup().flush_enabled {
         return Err((HttpStatus::Forbidden, "flush_all is disabled (-F)"));
     }
     if shared.is_holding_deletes() {
@@ -124,7 +124,7 @@ pub(super) fn snapshot(state: &AdminState, _: &HttpRequest<'_>) -> ActionResult 
     match state.shared.server.snapshot() {
         SnapshotReply::Begun => Ok("a snapshot is being written".to_owned()),
         SnapshotReply::Busy => Err((HttpStatus::Conflict, "a snapshot is already in progress")),
-        SnapshotReply::Off if state.shared.start_config.snapshot_once_s != 0 => Err((
+        SnapshotReply::Off if state.shared.settings.at_startup().snapshot_once_s != 0 => Err((
             HttpStatus::Forbidden,
             "with --snapshot-once, only a shutdown writes a snapshot",
         )),

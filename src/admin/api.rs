@@ -133,10 +133,10 @@ fn unit(setting: &Setting) -> &'static str {
 }
 
 pub(super) fn effective_settings(state: &AdminState) -> Vec<EffectiveSetting> {
-    let at_start = &state.shared.start_config;
+    let at_start = state.shared.settings.at_startup();
     // Build this only once, because it queries the system for the number of cores.
     let default = Config::default();
-    let config = state.shared.runtime_config.effective();
+    let config = state.shared.settings.effective();
     let settings = flags::all().zip(&state.sources).map(|(setting, source)| {
         let value = (setting.show)(&config);
         let is_changed = value != (setting.show)(at_start);

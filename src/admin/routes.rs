@@ -84,7 +84,7 @@ pub(super) fn answer_at_once(
     let is_health_check = matches!(request.path, "/healthz" | "/readyz");
     let level = match request.path {
         _ if is_health_check => AccessLevel::Public,
-        "/metrics" if state.shared.start_config.public_metrics => AccessLevel::Public,
+        "/metrics" if state.shared.settings.at_startup().public_metrics => AccessLevel::Public,
         path if ACTIONS.iter().any(|route| route.path == path) => AccessLevel::Change,
         // Unknown paths also require authorization, so that probing for paths reveals nothing.
         _ => AccessLevel::Read,
@@ -128,7 +128,7 @@ fn group(call: &Call<'_>, group: Stats<'_>, lists: &[(&str, &str, &str)]) -> Res
 }
 
 fn keys(call: &Call<'_>, report: fn(&AdminState, Now) -> Value) -> Response {
-    if call.state.shared.start_config.admin_shows_keys() {
+    if call.state.shared.settings.at_startup().admin_shows_keys() {
         json(&report(call.state, call.now))
     } else {
         Response::text(

@@ -83,7 +83,7 @@ impl AdminState {
     }
 
     pub(super) fn is_pair_member(&self) -> bool {
-        self.shared.start_config.cluster.pair.is_some()
+        self.shared.settings.at_startup().cluster.pair.is_some()
     }
 
     /// Whether `/readyz` succeeds. A member of a pair is not ready while a thread is stuck, because that is the only

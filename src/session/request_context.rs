@@ -85,7 +85,7 @@ impl<'a> RequestContext<'a> {
             copy_alone_max: COPY_SIZE_MAX,
             first: None,
             flash: None,
-            replies_left: replies_max(&context.shared.start_config),
+            replies_left: replies_max(context.shared.settings.at_startup()),
             begun_at,
             list_at: begun_at,
             context,

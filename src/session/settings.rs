@@ -9,7 +9,8 @@
 //!   `config::flags` at a time, so a reload ends the override of a setting that it changes, and not its neighbors'.
 //!
 //! Both end in `Shared::publish`, as startup does. The store, the flash tier and the listeners cache the values that
-//! requests need, and `publish` updates those caches. All other code reads [`Settings::effective`].
+//! requests need, and `publish` updates those caches. All other code reads [`Settings::effective`], or
+//! [`Settings::at_startup`] for a setting that needs a restart.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,7 @@ use crate::config::{Config, flags};
 
 #[derive(Debug)]
 pub struct Settings {
+    at_startup: Config,
     /// This lock also serializes all changes. Workers take it for commands, so it is never held during I/O.
     configured: Mutex<Config>,
     effective: ArcSwap<Config>,
@@ -45,6 +47,7 @@ impl Settings {
     /// `effective` is what the server has been built with. It differs from `configured` where the host allows less.
     pub fn new(configured: Config, effective: Config) -> Self {
         Self {
+            at_startup: effective.clone(),
             configured: Mutex::new(configured),
             effective: ArcSwap::from_pointee(effective),
             needed_open_files: Mutex::default(),
@@ -52,6 +55,12 @@ impl Settings {
             pending_settings: Mutex::default(),
             credential_reloads: AtomicU64::new(0),
         }
+    }
+
+    /// The effective settings as they were at startup. Reading them costs nothing, so use them for a setting that
+    /// neither a reload nor a command can change.
+    pub const fn at_startup(&self) -> &Config {
+        &self.at_startup
     }
 
     /// The settings without the overrides. Those that need a restart have their values from startup.
@@ -124,8 +133,8 @@ impl Shared {
         &self,
         edit: impl FnOnce(&mut Config, &mut Config) -> T,
     ) -> Result<T, LimitRefused> {
-        let mut locked = self.runtime_config.configured.lock();
-        let old = self.runtime_config.effective();
+        let mut locked = self.settings.configured.lock();
+        let old = self.settings.effective();
         let mut configured = locked.clone();
         let mut new = Config::clone(&old);
         let result = edit(&mut configured, &mut new);
@@ -165,7 +174,7 @@ impl Shared {
         }
 
         *locked = configured;
-        self.runtime_config.effective.store(Arc::new(new));
+        self.settings.effective.store(Arc::new(new));
         Ok(result)
     }
 }

@@ -56,7 +56,11 @@ impl TestServer {
 
     /// Replaces the users file and reloads it.
     pub(super) fn reload_users(&self, users: &str) -> Result<(), FileError> {
-        std::fs::write(self.shared.start_config.users_file().unwrap(), users).unwrap();
+        std::fs::write(
+            self.shared.settings.at_startup().users_file().unwrap(),
+            users,
+        )
+        .unwrap();
         self.shared.authenticator.reload()
     }
 
@@ -145,7 +149,7 @@ impl TestClient<'_> {
         if self.is_watching() {
             let shared = &self.server.shared;
             let hub = &shared.hub;
-            hub.pump(&shared.store, &shared.clock, &shared.start_config);
+            hub.pump(&shared.store, &shared.clock, shared.settings.at_startup());
             hub.take(self.id, &mut reply);
         }
         reply

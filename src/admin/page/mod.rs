@@ -68,7 +68,7 @@ type PagePart = (&'static str, String);
 /// The page with its current values. `stuck` names threads that stopped responding. `can_change` is true if the request
 /// has the token.
 pub(super) fn document(state: &AdminState, now: Now, stuck: &[String], can_change: bool) -> String {
-    let config = state.shared.runtime_config.effective();
+    let config = state.shared.settings.effective();
     // This runs the checks, and the other parts reuse the result.
     let mut parts = details(state, now, can_change);
     parts.extend(live(state, now, stuck));

@@ -55,7 +55,7 @@ pub(super) fn live(shared: &Shared, now: Now) -> Vec<Section> {
 /// Sections that are updated every ten seconds, since they cost more than reading counters.
 pub(super) fn details(state: &AdminState, now: Now, can_change: bool) -> Vec<Section> {
     let shared = &*state.shared;
-    let are_keys_shown = shared.start_config.admin_shows_keys();
+    let are_keys_shown = shared.settings.at_startup().admin_shows_keys();
     let group = |name| group_report(shared, now, name);
     let keys = |name| are_keys_shown.then(|| group(name));
     let hot = keys(Stats::HotKeys).map(|report| report.without_chance_samples());

@@ -120,7 +120,7 @@ fn signals(history: &History, minute: &[&Point]) -> [Reading; 4] {
 
 fn resources(history: &History, shared: &Shared) -> [Reading; 6] {
     let store = shared.store.totals();
-    let config = shared.runtime_config.effective();
+    let config = shared.settings.effective();
     let used = store.malloced_bytes - store.free_pages * store.page_size;
     let saved = match store.compression_saves {
         0 => String::new(),

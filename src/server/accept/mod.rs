@@ -91,8 +91,8 @@ impl Acceptor {
             log::debug!("<{descriptor} server listening ({protocol})");
         }
         Self {
-            rejects: shared.start_config.maxconns_fast,
-            operators: OperatorAccess::new(&shared.start_config.cluster),
+            rejects: shared.settings.at_startup().maxconns_fast,
+            operators: OperatorAccess::new(&shared.settings.at_startup().cluster),
             inbox,
             shared,
             server,

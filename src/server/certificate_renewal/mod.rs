@@ -73,8 +73,7 @@ impl ListenerRenewal {
     fn poll(&mut self) {
         let current = self.listeners[0].contents();
         let shared = self.shared.upgrade();
-        let ca_file =
-            shared.and_then(|it| it.runtime_config.replication_credentials().ca_file.clone());
+        let ca_file = shared.and_then(|it| it.settings.replication_credentials().ca_file.clone());
         self.peers.update(&current.chain, ca_file.as_deref());
         let now_unix_s = now_unix_s();
         let is_expiring = is_due(&current.chain, now_unix_s);
@@ -106,7 +105,7 @@ impl ListenerRenewal {
             for warning in warnings {
                 log::warn!("{warning}");
             }
-            let failed = &shared.runtime_config.failed_reload_parts;
+            let failed = &shared.settings.failed_reload_parts;
             failed.lock().retain(|part| *part != "certificates");
         }
     }
@@ -122,7 +121,7 @@ pub(super) fn start(
     if listeners.is_empty() {
         return Ok(());
     }
-    let tls = &shared.start_config.tls;
+    let tls = &shared.settings.at_startup().tls;
     let mut renewal = ListenerRenewal {
         listeners,
         shared: Arc::downgrade(shared),

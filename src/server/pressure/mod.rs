@@ -115,7 +115,7 @@ impl<'a> PressureSampler<'a> {
     pub(super) fn start(shared: &'a Shared, server: &'a RunningServer) -> Option<Self> {
         drop(server.listeners.get()?);
         let files = KernelFiles::find(Path::new("/"));
-        let backlog = u64::from(shared.start_config.backlog);
+        let backlog = u64::from(shared.settings.at_startup().backlog);
         let tick = Tick::now();
         let mut sampler = Self {
             shared,

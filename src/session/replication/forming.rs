@@ -39,7 +39,7 @@ impl Forming {
 impl Shared {
     /// Must be called with the served node list, at startup and whenever the engine has been given that list.
     pub(super) fn follow_forming(&self, nodes: &[Node]) {
-        if self.start_config.cluster.dns_names.is_none() {
+        if self.settings.at_startup().cluster.dns_names.is_none() {
             return;
         }
         let is_missing =

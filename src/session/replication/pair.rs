@@ -87,7 +87,7 @@ impl Shared {
     }
 
     pub(super) fn is_persistent(&self) -> bool {
-        let config = &self.start_config;
+        let config = self.settings.at_startup();
         config.keep_memory || config.memory_file.is_some() || config.snapshot_file.is_some()
     }
 
@@ -125,7 +125,7 @@ impl Shared {
         if request_count > std::mem::replace(&mut traffic.request_count, request_count) {
             traffic.seen_at = Some(now);
         }
-        let admin = match &self.start_config.admin {
+        let admin = match &self.settings.at_startup().admin {
             AdminListen::Off => AdminReach::None,
             admin if admin.is_local() => AdminReach::Loopback,
             _ => AdminReach::Network,

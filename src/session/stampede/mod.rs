@@ -45,7 +45,9 @@ impl Shared {
         // The filter comes first. Otherwise a get could wait under a new rule while writes still skip its key.
         let prefixes = rules.rules().iter().map(|rule| &*rule.prefix);
         self.miss_wait.filter.set(prefixes);
-        self.with_miss_locks(|locks| locks.set_rules(rules.clone(), self.start_config.conn_limit));
+        self.with_miss_locks(|locks| {
+            locks.set_rules(rules.clone(), self.settings.at_startup().conn_limit)
+        });
         self.miss_wait.rules.store(Arc::new(rules.clone()));
         self.hub.set_bit(MISS_LOCKS, !rules.rules().is_empty());
     }

@@ -38,7 +38,7 @@ impl PairReport {
             replicas: shared.store.replica_stats(),
             counters: replication.engine.counters(),
             skipped: replication.skipped_count(),
-            persistence: persistence(&shared.start_config),
+            persistence: persistence(shared.settings.at_startup()),
         })
     }
 

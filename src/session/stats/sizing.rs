@@ -26,7 +26,7 @@ pub(crate) fn sizing(shared: &Shared) -> SizingStats {
     };
     // Dictionaries stay off, even if compression is configured, while any user is restricted to key prefixes. No option
     // overrides that, so their gain is then reported as the cost of the ACLs instead.
-    if shared.start_config.store.compress && !store.uses_dictionaries() {
+    if shared.settings.at_startup().store.compress && !store.uses_dictionaries() {
         stats.block = acl_cost(shared);
     } else {
         // The gain is relative to the current item count. If some values are already compressed, this is only what

@@ -25,7 +25,7 @@ pub(crate) fn workers(shared: &Shared) -> &[Arc<Counters>] {
     let threads = shared.registry.workers();
     // The registry lists the TLS handshake threads after the workers.
     threads
-        .get(..shared.start_config.store.workers)
+        .get(..shared.settings.at_startup().store.workers)
         .unwrap_or(threads)
 }
 
@@ -90,7 +90,7 @@ pub(crate) enum Keys {
 /// `stats slow`.
 pub(crate) fn slow(shared: &Shared, keys: Keys, out: &mut StatsWriter<'_>) {
     let log = shared.registry.slow();
-    out.add("threshold_us", shared.start_config.slow_log_us);
+    out.add("threshold_us", shared.settings.at_startup().slow_log_us);
     out.add("slow_turns", log.count());
     for batch in log.newest() {
         let mut out = out.row("", batch.number);

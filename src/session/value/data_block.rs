@@ -314,7 +314,7 @@ fn fail_partial(
 ) {
     let stored = PutReply::rejected(status, size, 0);
     execute::count_put(ctx, key.bytes, put, &stored);
-    let error = if size > ctx.shared().start_config.store.slab_chunk_max {
+    let error = if size > ctx.shared().settings.at_startup().store.slab_chunk_max {
         ProtocolError::OutOfMemoryRead
     } else {
         ProtocolError::OutOfMemoryStore

@@ -97,10 +97,10 @@ impl InProcess {
             hub,
             store,
             clock,
-            start_config,
+            settings,
             ..
         } = &self.shared;
-        hub.pump(store, clock, start_config);
+        hub.pump(store, clock, settings.at_startup());
         for conversation in self.conversations.values_mut() {
             if conversation.driver.is_watching() {
                 self.shared

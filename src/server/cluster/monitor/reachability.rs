@@ -116,7 +116,8 @@ pub(super) struct Reachability {
 impl Reachability {
     /// Probes the nodes that are due, and publishes the state of all.
     pub(super) fn update(&mut self, shared: &Shared, nodes: &[Node]) {
-        let Some(policy) = ProbePolicy::of(&shared.start_config, shared.endpoint.node().port())
+        let Some(policy) =
+            ProbePolicy::of(shared.settings.at_startup(), shared.endpoint.node().port())
         else {
             return;
         };

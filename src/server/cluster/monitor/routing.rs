@@ -60,7 +60,7 @@ fn new_window(shared: &Shared, nodes: &[Node]) -> Option<RoutingWindow> {
     let own_index = nodes
         .iter()
         .position(|node| shared.endpoint.is_this_node(node))?;
-    let config = &shared.start_config;
+    let config = shared.settings.at_startup();
     let unhashed = config.cluster.copies_unhashed.iter();
     let unhashed: Vec<_> = unhashed.map(|prefix| prefix.as_bytes().to_vec()).collect();
     let delimiter = config.sampling().delimiter;

@@ -464,6 +464,6 @@ impl FlashWriter {
         let shared = &self.shared;
         shared
             .hub
-            .log_system(&shared.clock, &shared.start_config, kind, fields);
+            .log_system(&shared.clock, shared.settings.at_startup(), kind, fields);
     }
 }

@@ -20,7 +20,7 @@ fn the_oldest_values_go_first_when_the_file_is_full() {
     config.flash.files = vec![FlashFile::parse(&file).unwrap()];
     let shared = Arc::new(Shared::in_process(config).unwrap());
     let store = &shared.store;
-    let parts = FlashReader::open(&shared.start_config, None, store);
+    let parts = FlashReader::open(shared.settings.at_startup(), None, store);
     let parts = parts.unwrap().unwrap();
     let tier = parts.tier;
     let files = parts.files;

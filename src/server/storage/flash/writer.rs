@@ -255,7 +255,7 @@ impl FlashWriter {
             item_size: tuning.item_size,
             idle_min_s: tuning.item_age_s,
         };
-        let size_max = self.shared.start_config.flash.write_buffer_size;
+        let size_max = self.shared.settings.at_startup().flash.write_buffer_size;
         let mut has_moved = false;
         let shard_count = self.shared.store.shard_count();
         let first = self.next_shard;
@@ -293,7 +293,8 @@ impl FlashWriter {
         for (item, mut pin) in picked {
             let size = self.files.record_size(&item.key, pin.remaining as usize);
             let size = self.files.pages.padded(size as u64);
-            let full = self.buffer.len() as u64 >= self.shared.start_config.flash.write_buffer_size;
+            let full = self.buffer.len() as u64
+                >= self.shared.settings.at_startup().flash.write_buffer_size;
             if full || !self.has_room(bucket, size) {
                 moved_count += self.flush(begin.take(), &mut batch, now);
             }

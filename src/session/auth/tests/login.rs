@@ -191,7 +191,7 @@ fn an_invalid_users_file_leaves_the_old_users() {
     assert!(can_log_in("foo bar") && !can_log_in("new pass"));
     server.reload_users("new:pass\n").unwrap();
     assert!(!can_log_in("foo bar") && can_log_in("new pass"));
-    std::fs::remove_file(server.shared.start_config.users_file().unwrap()).unwrap();
+    std::fs::remove_file(server.shared.settings.at_startup().users_file().unwrap()).unwrap();
     server.shared.authenticator.reload().unwrap_err();
     assert!(can_log_in("new pass"));
 }

@@ -32,7 +32,7 @@ impl Disclosure {
         let may = |need| rights.is_none_or(|rights| rights.permissions().allows(need));
         Self {
             clients: may(Permission::Admin),
-            keys: may(Permission::List) && ctx.shared().start_config.dump_enabled,
+            keys: may(Permission::List) && ctx.shared().settings.at_startup().dump_enabled,
         }
     }
 

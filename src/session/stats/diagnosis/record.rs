@@ -141,7 +141,7 @@ impl Shared {
         }
         drop(recent);
         let pair = self.pair_status();
-        let delimiter = self.start_config.sampling().delimiter;
+        let delimiter = self.settings.at_startup().sampling().delimiter;
         let mut collector = self.collector.lock();
         collector.take_samples(&self.registry, &self.store, delimiter, now);
         collector.latencies.record(latency, now.uptime_s);

@@ -34,8 +34,8 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
     let sockets = config.udp_listen();
     let sockets = sockets.iter().filter(|listen| !listen.is_local());
     let udp = sockets.max_by_key(|listen| network.scope_of(&listen.host));
-    let configured = shared.runtime_config.configured();
-    let pending = shared.runtime_config.pending_settings.lock();
+    let configured = shared.settings.configured();
+    let pending = shared.settings.pending_settings.lock();
     let open_listener = users.and_then(Users::open_listener);
     SetupStats {
         pending_settings: (!pending.is_empty()).then(|| list(&pending)),
@@ -45,10 +45,10 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
             .map(|at_s| shared.clock.now().uptime_s.saturating_sub(at_s).into()),
         silenced_checks: list(&checks),
         setting_conflicts: list(&conflicts),
-        failed_reload_parts: list(&shared.runtime_config.failed_reload_parts.lock()),
+        failed_reload_parts: list(&shared.settings.failed_reload_parts.lock()),
         configured_maxbytes: configured.store.memory_limit,
         advisable_maxbytes: Some(config.advisable_limit(usable_memory("self"))),
-        needed_open_files: *shared.runtime_config.needed_open_files.lock(),
+        needed_open_files: *shared.settings.needed_open_files.lock(),
         exposed_address: host.unwrap_or(NONE).to_owned(),
         exposure,
         exposed_udp_port: udp.map(|udp| udp.port.unwrap_or(0)),
