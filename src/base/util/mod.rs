@@ -2,6 +2,7 @@
 //!
 //! * `atomic_file`: atomic file replacement, and exclusively locked files.
 //! * `cgroup`: the directories of a process's cgroups.
+//! * `file_watch`: polling files for changes.
 //! * `host_cores`: the CPU cores that this process can use, taking its quota into account.
 //! * `host_memory`: the memory that a process can use, taking cgroup limits into account.
 //! * `host_network`: whether an address, or any address of the host, is public.
@@ -16,6 +17,7 @@
 
 pub mod atomic_file;
 pub mod cgroup;
+pub mod file_watch;
 pub mod host_cores;
 pub mod host_memory;
 pub mod host_network;

@@ -8,10 +8,10 @@
 //! | Replication's CA file no longer verifies it (`peer_trust.rs`) | be verified by that file |
 //! | `--ssl-auto-reload` is set | add no expired intermediate to the chain |
 //!
-//! One thread polls for the listeners (`file_watch.rs`). The etcd client polls before its requests, and only for the
-//! first reason. Replication needs neither, because it reads its files for every new connection.
+//! One thread polls for the listeners (`certificate_watch.rs`). The etcd client polls before its requests, and only
+//! for the first reason. Replication needs neither, because it reads its files for every new connection.
 
-pub(super) mod file_watch;
+pub(super) mod certificate_watch;
 mod peer_trust;
 
 use std::sync::{Arc, Weak};
@@ -26,7 +26,7 @@ use crate::net::x509::Validity;
 use crate::session::Shared;
 use crate::start_error::StartError;
 use crate::time::unix_us;
-use file_watch::{FileWatch, Found, POLL_INTERVAL};
+use certificate_watch::{CertificateWatch, Found, POLL_INTERVAL};
 use peer_trust::PeerTrust;
 
 /// A certificate is due in the last tenth of its lifetime, but at most this long before it expires.
@@ -65,7 +65,7 @@ struct ListenerRenewal {
     /// A read that hangs must not block shutdown, so the thread is never joined and does not keep the store alive.
     shared: Weak<Shared>,
     is_always_due: bool,
-    files: FileWatch,
+    files: CertificateWatch,
     peers: PeerTrust,
 }
 
@@ -126,7 +126,7 @@ pub(super) fn start(
         listeners,
         shared: Arc::downgrade(shared),
         is_always_due: tls.auto_reload,
-        files: FileWatch::new("ssl-chain-cert", [&tls.chain_cert, &tls.key, &tls.ca_cert]),
+        files: CertificateWatch::new("ssl-chain-cert", [&tls.chain_cert, &tls.key, &tls.ca_cert]),
         peers: PeerTrust::default(),
     };
     // The first poll sees the CA file before clients are served, and so before anybody replaces it.

@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use super::file_watch::{Stamp, stamp};
 use crate::limits::CERTIFICATE_FILE_SIZE_MAX;
 use crate::net::chain::Chain;
 use crate::net::outgoing::certificates;
 use crate::net::trusted_certificates::{Certificates, verifies};
+use crate::util::file_watch::Stamp;
 use crate::util::text_file;
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub(super) struct PeerTrust {
 
 impl PeerTrust {
     pub(super) fn update(&mut self, current: &Chain, ca_file: Option<&Path>) {
-        let ca_stamp = ca_file.and_then(stamp);
+        let ca_stamp = ca_file.and_then(Stamp::of);
         if self.chain.as_ref() != Some(current) {
             self.chain = Some(current.clone());
             self.has_verified = false;

@@ -20,7 +20,7 @@ use crate::net::chain::Chain;
 use crate::net::http_client::HttpClient;
 use crate::net::outgoing;
 use crate::server::auth::credentials::CredentialFiles;
-use crate::server::certificate_renewal::file_watch::{FileWatch, Found};
+use crate::server::certificate_renewal::certificate_watch::{CertificateWatch, Found};
 use crate::server::certificate_renewal::{is_due, is_renewed, now_unix_s};
 use crate::start_error::StartError;
 
@@ -107,7 +107,7 @@ pub(super) struct EtcdClient {
     http: HttpClient,
     /// The client certificate of `http`.
     chain: Option<Chain>,
-    certificate_watch: FileWatch,
+    certificate_watch: CertificateWatch,
     config: EtcdConfig,
     /// The member that answered last.
     current: usize,
@@ -130,7 +130,7 @@ impl EtcdClient {
         let client = Self {
             chain: own_chain(http.tls()),
             http,
-            certificate_watch: FileWatch::new("cluster-etcd-cert", paths),
+            certificate_watch: CertificateWatch::new("cluster-etcd-cert", paths),
             config: config.clone(),
             current: 0,
             token: None,

@@ -12,7 +12,7 @@
 //! the thread, the timers and the files. The thread runs only if a cluster option is set.
 //!
 //! `served_list.rs` publishes the list and writes the state file. `node_lists.rs` fetches the lists that other nodes
-//! serve, and `watched_file.rs` detects changes to a file. `monitor/` probes the other nodes and watches how clients
+//! serve, and `watched_file.rs` rereads a file that changes. `monitor/` probes the other nodes and watches how clients
 //! route keys. Start reading at `ListUpdater::run`.
 //!
 //! To add a source, implement [`NodeSource`], and create it in `ListUpdater::open` from a new variant of

@@ -1,21 +1,14 @@
-//! Polls the files of a certificate until they are complete. It goes by path, which also follows a swapped symlink.
+//! Polls the files of a certificate for a replacement, and logs the outcome.
 
 use std::fmt::Display;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use log::Level;
 
+use crate::util::file_watch::{FileWatch, Settled};
+
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The inode, size and modification time of a file.
-pub(super) type Stamp = (u64, u64, SystemTime);
-
-pub(super) fn stamp(path: &Path) -> Option<Stamp> {
-    let metadata = path.metadata().ok()?;
-    Some((metadata.ino(), metadata.len(), metadata.modified().ok()?))
-}
 
 /// What readable files contain.
 pub(in crate::server) enum Found<T> {
@@ -26,25 +19,23 @@ pub(in crate::server) enum Found<T> {
     Replacement(T),
 }
 
-pub(in crate::server) struct FileWatch {
+pub(in crate::server) struct CertificateWatch {
     /// The option that names the certificate, for the log.
     option: &'static str,
-    paths: Vec<PathBuf>,
-    /// The files as the previous poll saw them.
-    stamps: Vec<Option<Stamp>>,
-    are_in_use: bool,
+    files: FileWatch,
     next_poll: Instant,
     logged_error: Option<String>,
 }
 
-impl FileWatch {
+impl CertificateWatch {
     /// `paths` are those of the certificate, the key and the CA.
     pub(in crate::server) fn new(option: &'static str, paths: [&Option<PathBuf>; 3]) -> Self {
+        let paths = paths.into_iter().flatten().cloned().collect();
         Self {
             option,
-            paths: paths.into_iter().flatten().cloned().collect(),
-            stamps: Vec::new(),
-            are_in_use: false,
+            // A chain that is still being written can be valid without its intermediate certificates, and would then be
+            // served for months.
+            files: FileWatch::new(paths, Settled::SincePreviousPoll),
             next_poll: Instant::now(),
             logged_error: None,
         }
@@ -52,12 +43,8 @@ impl FileWatch {
 
     /// Must be called instead of [`Self::poll`] while no replacement is wanted.
     pub(in crate::server) fn pause(&mut self) {
-        self.are_in_use = false;
+        self.files.forget();
         self.logged_error = None;
-    }
-
-    fn current_stamps(&self) -> Vec<Option<Stamp>> {
-        self.paths.iter().map(|path| stamp(path)).collect()
     }
 
     /// Returns the replacement that `load` has found, once the files are complete. `load` must not log.
@@ -65,20 +52,16 @@ impl FileWatch {
         &mut self,
         load: impl FnOnce() -> Result<Found<T>, E>,
     ) -> Option<T> {
-        if Instant::now() < self.next_poll
-            || self.are_in_use && self.current_stamps() == self.stamps
-        {
+        if Instant::now() < self.next_poll {
             return None;
         }
-        let loaded = load();
-        self.next_poll = Instant::now() + POLL_INTERVAL;
-        self.are_in_use = false;
-        // The files must not have changed since the previous poll. A chain that is still being written can be valid
-        // without its intermediate certificates, and would then be served for months.
-        let stamps = self.current_stamps();
-        if stamps != self.stamps {
-            self.stamps = stamps;
-            return None;
+        let loaded = self.files.poll(|_| {
+            let loaded = load();
+            self.next_poll = Instant::now() + POLL_INTERVAL;
+            loaded
+        })?;
+        if !matches!(loaded, Ok(Found::InUse)) {
+            self.files.forget();
         }
         match loaded {
             Ok(Found::Replacement(loaded)) => {
@@ -90,10 +73,7 @@ impl FileWatch {
                 log::log!(level, "renewed certificate loaded  option={}", self.option);
                 return Some(loaded);
             }
-            Ok(Found::InUse) => {
-                self.are_in_use = true;
-                self.logged_error = None;
-            }
+            Ok(Found::InUse) => self.logged_error = None,
             Ok(Found::Unfit) => {}
             Err(error) => {
                 let error = error.to_string();
@@ -115,7 +95,7 @@ mod tests {
     fn a_file_that_is_being_written_is_not_used() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("chain");
-        let mut watch = FileWatch::new("test", [&Some(path.clone()), &None, &None]);
+        let mut watch = CertificateWatch::new("test", [&Some(path.clone()), &None, &None]);
         let mut poll = || {
             watch.next_poll = Instant::now();
             watch.poll(|| std::fs::read_to_string(&path).map(Found::Replacement))
