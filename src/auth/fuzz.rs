@@ -54,7 +54,7 @@ fn sasl_messages(input: &[u8]) {
 
 /// Parses the input as a users file. The line number in an error must exist in the input.
 fn users_file(input: &[u8]) {
-    let text = text_file::clean(Zeroizing::new(input.to_vec()));
+    let text = text_file::decode(Zeroizing::new(input.to_vec()));
     let lines = text.map_or(0, |text| text.split(|&b| b == b'\n').count());
     match users_file::parse(input, [7; 32]) {
         Ok(users) => assert!((1..=lines).contains(&users.count())),

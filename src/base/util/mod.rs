@@ -13,7 +13,7 @@
 //! * `owned_key`: a copy of a key, which needs no allocation if it is short.
 //! * `random`: seeded random numbers.
 //! * `terminal`: unblocking signals, and reading a password without echo.
-//! * `text_file`: reading text files with any editor's encoding and line endings.
+//! * `text_file`: reading text files in UTF-8 or UTF-16, with any line endings.
 
 pub mod atomic_file;
 pub mod cgroup;

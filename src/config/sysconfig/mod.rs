@@ -78,10 +78,7 @@ pub(super) enum FileEntry<'t> {
 pub(super) fn entries(text: &[u8]) -> Vec<NumberedEntry<'_>> {
     let mut entries = Vec::new();
     let mut assignments = Vec::new();
-    let mut lines = (1..).zip(
-        text.split(|&byte| byte == b'\n')
-            .map(text_file::decode_line),
-    );
+    let mut lines = (1..).zip(text.split(|&byte| byte == b'\n').map(line_text));
     while let Some((number, line)) = lines.next() {
         let line = match line {
             Ok(line) => line,
@@ -132,6 +129,27 @@ pub(super) fn entries(text: &[u8]) -> Vec<NumberedEntry<'_>> {
     refuse_second_command_line(&mut entries);
     move_command_line_after_settings(&mut entries);
     entries
+}
+
+/// Returns a line as text. Bytes that are not UTF-8 are allowed only in a comment, which then ends at the first one.
+fn line_text(line: &[u8]) -> Result<&str, &'static str> {
+    let text = line.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    if text.len() == line.len() || comment_start(text).is_some() {
+        Ok(text)
+    } else {
+        Err(text_file::NOT_UTF_8)
+    }
+}
+
+/// Returns the position of the comment in a line: the first `#` at the start of the line or after whitespace.
+pub(super) fn comment_start(line: &str) -> Option<usize> {
+    let mut marks = line.match_indices('#').map(|(at, _)| at);
+    marks.find(|at| {
+        line[..*at]
+            .chars()
+            .next_back()
+            .is_none_or(char::is_whitespace)
+    })
 }
 
 fn other_line(line: &str) -> FileEntry<'_> {
@@ -243,4 +261,23 @@ fn move_command_line_after_settings(entries: &mut [NumberedEntry<'_>]) {
 pub(super) fn is_redirection(word: &str) -> bool {
     let word = word.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '&');
     word.starts_with(['>', '<', '|'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::util::text_file::NOT_UTF_8;
+
+    #[test]
+    fn comments_may_have_any_bytes_and_other_text_may_not() {
+        assert_eq!(line_text(b""), Ok(""));
+        assert_eq!(
+            line_text("-m 128 # gr\u{f6}\u{df}e".as_bytes()),
+            Ok("-m 128 # gr\u{f6}\u{df}e")
+        );
+        assert_eq!(line_text(b"# f\xfcr Sitzungen"), Ok("# f"));
+        assert_eq!(line_text(b"-m 128 # gr\xf6\xdfe"), Ok("-m 128 # gr"));
+        assert_eq!(line_text(b"-s /run/f\xfcr # socket"), Err(NOT_UTF_8));
+        assert_eq!(line_text(b"-s /run/a#f\xfcr"), Err(NOT_UTF_8));
+    }
 }
