@@ -1,9 +1,10 @@
 //! Word wrapping for messages and help text, to fit the terminal.
 
-use std::fmt::Write;
 use std::os::fd::AsFd;
 
 use rustix::termios::tcgetwinsize;
+use textwrap::core::display_width;
+use textwrap::{Options, WordSplitter};
 
 /// Returns the width of the terminal, or `usize::MAX` if `output` is not a terminal or reports no width.
 pub(crate) fn terminal_width(output: impl AsFd) -> usize {
@@ -19,32 +20,32 @@ pub(crate) fn wrap(text: &str, output: impl AsFd) -> String {
 /// Wraps text at `width_max`. A line with double spaces is treated as a table row: its continuation lines are indented
 /// to align with the text after the last double space.
 pub(crate) fn wrap_at(text: &str, width_max: usize) -> String {
-    let mut wrapped = String::with_capacity(text.len());
-    for line in text.split_inclusive('\n') {
-        let column = line.trim_end().rfind("  ");
-        let indent = column.map_or(0, |at| visible_width(&line[..at + 2]));
-        // A deep indent would leave too little room for the text.
-        let indent = if indent > width_max / 2 { 4 } else { indent };
-        let mut used = 0;
-        for word in line.split_inclusive(' ') {
-            if used > indent && used + visible_width(word.trim_end()) > width_max {
-                wrapped.truncate(wrapped.trim_end().len());
-                let _ = write!(wrapped, "\n{:indent$}", "");
-                used = indent;
-            }
-            wrapped.push_str(word);
-            used += visible_width(word);
-        }
-    }
-    wrapped
+    let lines = text.split('\n').map(|line| wrap_line(line, width_max));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Counts characters, excluding colour escape sequences.
-fn visible_width(text: &str) -> usize {
-    let mut parts = text.split('\x1b');
-    let plain = parts.next().unwrap_or_default().chars().count();
-    let coloured = parts.map(|part| part.split_once('m').map_or("", |(_, rest)| rest));
-    plain + coloured.map(|part| part.chars().count()).sum::<usize>()
+fn wrap_line(line: &str, width_max: usize) -> String {
+    if display_width(line.trim_end()) <= width_max {
+        return line.to_owned();
+    }
+    let column = line.trim_end().rfind("  ").map_or(0, |at| at + 2);
+    let (text_start, indent) = match display_width(&line[..column]) {
+        // A deep indent would leave too little room for the text.
+        indent if indent > width_max / 2 => (0, 4),
+        indent => (column, indent),
+    };
+    let (head, text) = line.split_at(text_start);
+    let indent = " ".repeat(indent);
+    // Options, keys and paths stay whole, so that they can be copied.
+    let options = Options::new(width_max)
+        .initial_indent(head)
+        .subsequent_indent(&indent)
+        .break_words(false)
+        .word_splitter(WordSplitter::NoHyphenation);
+    // If the first word does not fit after the leading spaces, they would remain as an empty line.
+    textwrap::fill(text, options)
+        .trim_start_matches('\n')
+        .to_owned()
 }
 
 #[cfg(test)]
@@ -64,6 +65,8 @@ mod tests {
                 "name  title  one two three",
                 "name\n    title\n    one\n    two\n    three",
             ),
+            ("  a-very-long-word b", "  a-very-long-word\n  b"),
+            ("        a-word b", "    a-word\n    b"),
             ("a-very-long-word b", "a-very-long-word\nb"),
         ] {
             let width = if text.contains('a') { 10 } else { 9 };
