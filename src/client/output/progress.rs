@@ -1,16 +1,18 @@
 //! Progress line: appears on the terminal while a command takes longer than two seconds.
 //!
-//! Commands set its text as often as they like. A thread draws it on standard error, so that the line also appears
-//! while a command waits for the server.
+//! Commands set its text as often as they like. indicatif's thread draws it on standard error, so that the line also
+//! appears while a command waits for the server.
 
-use std::io::{self, IsTerminal, Write};
-use std::sync::{Arc, Weak};
-use std::thread;
+use std::fmt::Write;
+use std::io;
+use std::mem;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use parking_lot::Mutex;
-use rustix::termios::tcgetwinsize;
 
+use super::wrap::terminal_width;
 use crate::report::units;
 
 /// Commands that finish within this time show no progress line.
@@ -19,57 +21,49 @@ const DELAY: Duration = Duration::from_secs(2);
 /// Time between two updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns to the start of the line, and erases it.
-const ERASE: &str = "\r\x1b[K";
-
 #[derive(Clone, Default)]
 pub(crate) struct ProgressLine {
-    state: Arc<Mutex<ProgressState>>,
+    /// Created by the first call of [`Self::show`].
+    bar: Arc<OnceLock<ProgressBar>>,
+    /// The bar locks this to draw, so the lock must not be held during a call to the bar.
+    status: Arc<Mutex<Status>>,
 }
 
 #[derive(Default)]
-struct ProgressState {
+struct Status {
     text: String,
     /// When the current operation started; `None` while there is no progress to show.
     begun: Option<Instant>,
-    drawn: bool,
-    threaded: bool,
+    skips_next_draw: bool,
 }
 
 impl ProgressLine {
     /// Sets the text. The first call after [`Self::clear`] starts the timer.
     pub(crate) fn show(&self, text: impl Into<String>) {
-        let mut state = self.state.lock();
-        state.text = text.into();
-        state.begun.get_or_insert_with(Instant::now);
-        if !state.threaded && io::stderr().is_terminal() {
-            let shared = Arc::downgrade(&self.state);
-            let thread = thread::Builder::new().spawn(move || draw(&shared));
-            state.threaded = thread.is_ok();
-        }
+        self.bar.get_or_init(|| start_bar(Arc::clone(&self.status)));
+        let mut status = self.status.lock();
+        status.text = text.into();
+        status.begun.get_or_insert_with(Instant::now);
     }
 
     /// Removes the line. Needed before any other output to the terminal.
     pub(crate) fn clear(&self) {
-        let mut state = self.state.lock();
-        state.begun = None;
-        state.erase();
+        self.status.lock().begun = None;
+        if let Some(bar) = self.bar.get() {
+            bar.force_draw();
+        }
     }
 
     /// Hides the line during a write: the reader of a pipe, such as `less`, may use the same terminal.
     pub(crate) fn hide_during<T>(&self, write: impl FnOnce() -> T) -> T {
-        let mut state = self.state.lock();
-        state.erase();
-        write()
-    }
-}
-
-impl ProgressState {
-    fn erase(&mut self) {
-        if self.drawn {
-            self.drawn = false;
-            write(ERASE);
-        }
+        let Some(bar) = self.bar.get() else {
+            return write();
+        };
+        bar.suspend(|| {
+            // `suspend` redraws at once, so the reader would print after the line and leave it on the screen.
+            self.status.lock().skips_next_draw = true;
+            write()
+        })
     }
 }
 
@@ -79,29 +73,22 @@ impl Drop for ProgressLine {
     }
 }
 
-/// Redraws the line periodically, until the `ProgressLine` is dropped.
-fn draw(state: &Weak<Mutex<ProgressState>>) {
-    while let Some(state) = state.upgrade() {
-        let mut state = state.lock();
-        if let Some(begun) = state.begun
-            && begun.elapsed() >= DELAY
-        {
-            state.drawn = true;
-            let elapsed = units::duration_s(begun.elapsed().as_secs());
-            let line = format!("{elapsed}  {}", state.text);
-            // Truncate the line, because it could not be erased if it wrapped. Some terminals report a width of zero.
-            let columns = tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
-            let width = if columns == 0 { 79 } else { columns - 1 };
-            write(&format!("{ERASE}{line:.width$}"));
+fn start_bar(status: Arc<Mutex<Status>>) -> ProgressBar {
+    let write_line = move |_: &ProgressState, out: &mut dyn Write| {
+        let mut status = status.lock();
+        let elapsed = status.begun.map_or(Duration::ZERO, |begun| begun.elapsed());
+        if !mem::take(&mut status.skips_next_draw) && elapsed >= DELAY {
+            let line = format!("{}  {}", units::duration_s(elapsed.as_secs()), status.text);
+            let width = terminal_width(io::stderr());
+            let _ = out.write_str(&line.chars().take(width - 1).collect::<String>());
         }
-        drop(state);
-        thread::sleep(UPDATE_INTERVAL);
+    };
+    let style = ProgressStyle::with_template("{line}").expect("a valid template");
+    let bar = ProgressBar::no_length().with_style(style.with_key("line", write_line));
+    if !bar.is_hidden() {
+        bar.enable_steady_tick(UPDATE_INTERVAL);
     }
-}
-
-fn write(text: &str) {
-    // Standard error may be closed.
-    drop(io::stderr().write_all(text.as_bytes()));
+    bar
 }
 
 /// Progress of a command that transfers items.
