@@ -25,7 +25,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(super) const ALL: Self = Self {
+    pub(crate) const ALL: Self = Self {
         written: ALL_SERIALS,
         read_since: None,
     };
@@ -61,87 +61,191 @@ impl Selection {
     }
 }
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// `owed_count` is how many of the oldest queued requests of the peer belong to the catch-up. Not all can, because a
+/// smaller peer never stops asking.
+#[derive(Debug)]
 pub(super) enum CatchUp {
     Idle,
-    Scanning,
+    Scanning {
+        selection: Selection,
+        owed_count: usize,
+    },
     /// The remaining changes are being sent. The peer asks for the item of each touch whose replica has expired.
-    AwaitingRequests,
-    /// The peer has all changes, but not all items that it has asked for. Its further requests are not owed, because a
-    /// smaller peer never stops asking.
-    SendingOwed,
-    /// Only a resync can bring the peer up to date. Any state can lead here.
-    NeedsResync,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Event {
-    /// A request has failed, so replicas may expire before their touches arrive.
-    Stalled,
-    ScanBegan,
-    /// The peer has acknowledged the last batch of a scan.
-    ScanEnded,
-    /// The peer has acknowledged a batch that left no change behind.
-    ChangesDelivered,
-    /// No owed request is left in the queue.
-    OwedDelivered,
-    /// The peer lacks something that neither a queue nor a catch-up will send.
-    LostTrack,
-    ResyncBegan,
+    AwaitingRequests {
+        owed_count: usize,
+    },
+    /// The peer has all changes, but not all items that it has asked for. Its further requests are not owed.
+    SendingOwed {
+        owed_count: usize,
+    },
+    /// Only a resync can bring the peer up to date. Any state can lead here, and a scan runs on until the resync begins.
+    NeedsResync {
+        running: Option<Selection>,
+    },
 }
 
 impl CatchUp {
-    pub(super) const fn advance(&mut self, event: Event) {
-        *self = match (*self, event) {
-            (_, Event::ResyncBegan) | (Self::SendingOwed, Event::OwedDelivered) => Self::Idle,
-            (Self::NeedsResync, _) | (_, Event::LostTrack) => Self::NeedsResync,
-            (_, Event::ScanBegan) => Self::Scanning,
-            (Self::Scanning, Event::ScanEnded)
-            | (Self::Idle | Self::SendingOwed, Event::Stalled) => Self::AwaitingRequests,
-            (Self::AwaitingRequests, Event::ChangesDelivered) => Self::SendingOwed,
-            (unchanged, _) => unchanged,
-        };
+    /// What the link's scan looks for, if it belongs to a catch-up.
+    pub(super) const fn selection(&self) -> Option<&Selection> {
+        match self {
+            Self::Scanning { selection, .. } => Some(selection),
+            Self::NeedsResync { running } => running.as_ref(),
+            Self::Idle | Self::AwaitingRequests { .. } | Self::SendingOwed { .. } => None,
+        }
     }
 
-    pub(super) const fn is_complete(self) -> bool {
+    const fn owed_count(&self) -> usize {
+        match *self {
+            Self::Scanning { owed_count, .. }
+            | Self::AwaitingRequests { owed_count }
+            | Self::SendingOwed { owed_count } => owed_count,
+            Self::Idle | Self::NeedsResync { .. } => 0,
+        }
+    }
+
+    pub(super) const fn is_complete(&self) -> bool {
         matches!(self, Self::Idle)
     }
 
-    pub(super) const fn is_complete_after(mut self, event: Event) -> bool {
-        self.advance(event);
-        self.is_complete()
+    /// Whether nothing is owed once the peer has the items of this many of its oldest requests.
+    pub(super) const fn is_complete_after(&self, request_count: usize) -> bool {
+        match *self {
+            Self::SendingOwed { owed_count } => owed_count <= request_count,
+            _ => self.is_complete(),
+        }
+    }
+
+    pub(super) const fn needs_resync(&self) -> bool {
+        matches!(self, Self::NeedsResync { .. })
     }
 
     /// Whether the peer's next reply can add to what is owed.
-    pub(super) const fn awaits_requests(self) -> bool {
-        matches!(self, Self::Scanning | Self::AwaitingRequests)
+    pub(super) const fn awaits_requests(&self) -> bool {
+        matches!(self, Self::Scanning { .. } | Self::AwaitingRequests { .. })
+    }
+
+    /// A request has failed, so replicas may expire before their touches arrive.
+    pub(super) fn note_stall(&mut self) {
+        if let Self::Idle | Self::SendingOwed { .. } = self {
+            let owed_count = self.owed_count();
+            *self = Self::AwaitingRequests { owed_count };
+        }
+    }
+
+    pub(super) fn begin_scan(&mut self, selection: Selection) {
+        *self = match self {
+            Self::NeedsResync { .. } => Self::NeedsResync {
+                running: Some(selection),
+            },
+            _ => Self::Scanning {
+                selection,
+                owed_count: self.owed_count(),
+            },
+        };
+    }
+
+    /// The peer has acknowledged the last batch of a scan.
+    pub(super) fn finish_scan(&mut self) {
+        match self {
+            &mut Self::Scanning { owed_count, .. } => *self = Self::AwaitingRequests { owed_count },
+            Self::NeedsResync { running } => *running = None,
+            Self::Idle | Self::AwaitingRequests { .. } | Self::SendingOwed { .. } => {}
+        }
+    }
+
+    /// The session has ended, and its scan with it.
+    pub(super) fn abort_scan(&mut self) {
+        if self.selection().is_some() {
+            *self = Self::NeedsResync { running: None };
+        }
+    }
+
+    /// The peer lacks something that neither a queue nor a catch-up will send.
+    pub(super) fn require_resync(&mut self) {
+        let running = self.selection().cloned();
+        *self = Self::NeedsResync { running };
+    }
+
+    /// Makes this many of the oldest requests owed, if the catch-up still awaits any.
+    pub(super) const fn owe_requests(&mut self, count: usize) {
+        if let Self::Scanning { owed_count, .. } | Self::AwaitingRequests { owed_count } = self {
+            *owed_count = count;
+        }
+    }
+
+    /// The peer has acknowledged the items of this many of its oldest requests. Returns how many of them were owed.
+    pub(super) fn confirm_requests(&mut self, count: usize) -> usize {
+        let confirmed_count = self.owed_count().min(count);
+        if self.is_complete_after(count) {
+            *self = Self::Idle;
+        } else if let Self::Scanning { owed_count, .. }
+        | Self::AwaitingRequests { owed_count }
+        | Self::SendingOwed { owed_count } = self
+        {
+            *owed_count -= confirmed_count;
+        }
+        confirmed_count
+    }
+
+    /// The peer has acknowledged a batch that left no change behind.
+    pub(super) fn confirm_changes(&mut self) {
+        match *self {
+            Self::AwaitingRequests { owed_count: 0 } => *self = Self::Idle,
+            Self::AwaitingRequests { owed_count } => *self = Self::SendingOwed { owed_count },
+            _ => {}
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::CatchUp::{AwaitingRequests as Awaiting, Idle, NeedsResync, Scanning, SendingOwed};
-    use super::Event;
+    use super::{CatchUp, Selection};
+
+    type State = fn() -> CatchUp;
+    type Event = fn(&mut CatchUp);
+
+    /// The name of a state, followed by its owed requests.
+    fn describe(state: &CatchUp) -> String {
+        match state {
+            CatchUp::Idle => "idle".to_owned(),
+            CatchUp::Scanning { owed_count, .. } => format!("scan {owed_count}"),
+            CatchUp::AwaitingRequests { owed_count } => format!("await {owed_count}"),
+            CatchUp::SendingOwed { owed_count } => format!("send {owed_count}"),
+            CatchUp::NeedsResync { running: None } => "resync".to_owned(),
+            CatchUp::NeedsResync { running: Some(_) } => "resync, scan".to_owned(),
+        }
+    }
 
     #[test]
+    #[rustfmt::skip]
     fn each_event_in_each_state() {
-        let states = [Idle, Scanning, Awaiting, SendingOwed, NeedsResync];
-        #[rustfmt::skip]
-        let table = [
-            (Event::Stalled,          [Awaiting, Scanning, Awaiting,    Awaiting,    NeedsResync]),
-            (Event::ScanBegan,        [Scanning, Scanning, Scanning,    Scanning,    NeedsResync]),
-            (Event::ScanEnded,        [Idle,     Awaiting, Awaiting,    SendingOwed, NeedsResync]),
-            (Event::ChangesDelivered, [Idle,     Scanning, SendingOwed, SendingOwed, NeedsResync]),
-            (Event::OwedDelivered,    [Idle,     Scanning, Awaiting,    Idle,        NeedsResync]),
-            (Event::LostTrack,        [NeedsResync; 5]),
-            (Event::ResyncBegan,      [Idle; 5]),
+        let states: [State; 6] = [
+            || CatchUp::Idle,
+            || CatchUp::Scanning { selection: Selection::ALL, owed_count: 2 },
+            || CatchUp::AwaitingRequests { owed_count: 0 },
+            || CatchUp::AwaitingRequests { owed_count: 2 },
+            || CatchUp::SendingOwed { owed_count: 2 },
+            || CatchUp::NeedsResync { running: Some(Selection::ALL) },
         ];
-        for (event, expected) in table {
-            let next = states.map(|mut state| {
-                state.advance(event);
-                state
+        let scan: Event = |it| it.begin_scan(Selection::ALL);
+        let table: [(Event, _); 9] = [
+            (CatchUp::note_stall,             ["await 0", "scan 2",       "await 0", "await 2", "await 2", "resync, scan"]),
+            (scan,                            ["scan 0",  "scan 2",       "scan 0",  "scan 2",  "scan 2",  "resync, scan"]),
+            (CatchUp::finish_scan,            ["idle",    "await 2",      "await 0", "await 2", "send 2",  "resync"]),
+            (CatchUp::abort_scan,             ["idle",    "resync",       "await 0", "await 2", "send 2",  "resync"]),
+            (CatchUp::require_resync,         ["resync",  "resync, scan", "resync",  "resync",  "resync",  "resync, scan"]),
+            (|it| it.owe_requests(3),         ["idle",    "scan 3",       "await 3", "await 3", "send 2",  "resync, scan"]),
+            (|it| _ = it.confirm_requests(1), ["idle",    "scan 1",       "await 0", "await 1", "send 1",  "resync, scan"]),
+            (|it| _ = it.confirm_requests(2), ["idle",    "scan 0",       "await 0", "await 0", "idle",    "resync, scan"]),
+            (CatchUp::confirm_changes,        ["idle",    "scan 2",       "idle",    "send 2",  "send 2",  "resync, scan"]),
+        ];
+        for (row, (event, expected)) in table.into_iter().enumerate() {
+            let next = states.map(|state| {
+                let mut state = state();
+                event(&mut state);
+                describe(&state)
             });
-            assert_eq!(next, expected, "{event:?}");
+            assert_eq!(next, expected, "row {row}");
         }
     }
 }
