@@ -1,5 +1,6 @@
 //! Overflows of a primary's dirty set, which has room for two writes unless a test says otherwise.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::chaos::Chaos;
 use super::cluster::{Cluster, Exit, LONG_TTL_S, TICK_MS, small_limits};
 use super::layout::Layout;
 use super::network::Fate;
-use super::node::Omission;
+use super::node::{Omission, Origin};
 use super::safeguards::{assert_needs, assert_needs_with};
 
 /// Limits without a reserve for any change.
@@ -411,6 +412,201 @@ fn the_reads_of_a_stall_reach_the_replicas_without_resending_their_items() {
         }
         assert_eq!(received_count(&cluster) - received, write_count as u64);
     }
+}
+
+/// The keys that [`read_during_stall`] writes at most.
+const NEW_KEYS: Range<usize> = 60..70;
+
+fn has_new_keys(cluster: &Cluster) -> bool {
+    NEW_KEYS
+        .into_iter()
+        .all(|key| cluster.value(1, key) == cluster.value(0, key))
+}
+
+fn overflow_again(cluster: &mut Cluster) {
+    for key in NEW_KEYS {
+        cluster.set(0, key);
+    }
+}
+
+/// The number of keys whose reads have reached the standby.
+fn reported_count(cluster: &Cluster) -> usize {
+    cluster.nodes[1].store.read_at.borrow().len()
+}
+
+/// Runs a pair until a condition holds. Neither node may be current before that.
+#[track_caller]
+fn fill_until(cluster: &mut Cluster, is_done: impl Fn(&Cluster) -> bool) {
+    for _ in 0..500 {
+        cluster.round();
+        if is_done(cluster) {
+            return;
+        }
+        assert_ne!(cluster.state(0, 1), CopyState::Current);
+        assert_ne!(cluster.state(1, 0), CopyState::Current);
+    }
+    panic!("the condition never holds");
+}
+
+/// A pair after each number of rounds that does not complete its catch-up of 10 writes and 60 reads.
+fn each_round_of_a_catch_up() -> impl Iterator<Item = (usize, Cluster)> {
+    (0..).map_while(|round_count| {
+        let (mut cluster, _) = read_during_stall(60, 10);
+        (0..round_count).for_each(|_| cluster.round());
+        (cluster.state(0, 1) != CopyState::Current).then_some((round_count, cluster))
+    })
+}
+
+/// The number of reported reads for which the queue had no room, so that only a scan can have found them.
+fn scanned_count(cluster: &Cluster) -> usize {
+    let reads = cluster.nodes[1].store.read_at.borrow();
+    let keys = cluster.layout.keys[32..].iter();
+    keys.filter(|key| reads.contains_key(*key)).count()
+}
+
+/// A pair whose catch-up has sent all writes, and has reported 40 of 60 reads.
+fn scanning_for_reads() -> Cluster {
+    let (mut cluster, _) = read_during_stall(60, 10);
+    fill_until(&mut cluster, |it| reported_count(it) >= 40);
+    assert!(has_new_keys(&cluster));
+    cluster
+}
+
+#[test]
+fn a_catch_up_sends_missed_writes_before_missed_reads() {
+    let (mut cluster, _) = read_during_stall(60, 10);
+    let resyncs = resync_count(&cluster);
+    fill_until(&mut cluster, has_new_keys);
+    assert_eq!(scanned_count(&cluster), 0);
+    await_current(&mut cluster);
+    assert_eq!(reported_count(&cluster), 60);
+    assert_eq!(resync_count(&cluster), resyncs);
+}
+
+#[test]
+fn an_overflow_at_any_point_of_a_catch_up_goes_ahead_of_its_reads_and_loses_none() {
+    for (round_count, mut cluster) in each_round_of_a_catch_up() {
+        let resyncs = resync_count(&cluster);
+        let before = scanned_count(&cluster);
+        overflow_again(&mut cluster);
+        fill_until(&mut cluster, has_new_keys);
+        assert_eq!(scanned_count(&cluster), before, "round {round_count}");
+        await_current(&mut cluster);
+        assert_eq!(reported_count(&cluster), 60, "round {round_count}");
+        assert_eq!(resync_count(&cluster), resyncs);
+    }
+}
+
+#[test]
+fn the_reads_of_a_second_stall_arrive_although_the_scan_has_passed_their_keys() {
+    let mut cluster = scanning_for_reads();
+    cluster.stall(1);
+    cluster.run(3000);
+    cluster.nodes[1].store.read_at.take();
+    // The first keys are read last, when the queue is full.
+    for key in (0..60).rev() {
+        cluster.get(0, key);
+    }
+    overflow_again(&mut cluster);
+    cluster.resume(1);
+    await_current(&mut cluster);
+    assert_eq!(reported_count(&cluster), 60);
+}
+
+#[test]
+fn frequent_bursts_do_not_keep_a_catch_up_from_ending() {
+    let mut cluster = scanning_for_reads();
+    for _ in 0..30 {
+        // Each burst overflows both the queue of reads and the dirty set.
+        for key in 0..40 {
+            cluster.get(0, key);
+        }
+        overflow_again(&mut cluster);
+        fill_until(&mut cluster, has_new_keys);
+        for _ in 0..25 {
+            cluster.round();
+            if cluster.state(0, 1) == CopyState::Current {
+                return assert_eq!(reported_count(&cluster), 60);
+            }
+        }
+    }
+    panic!("the pair never becomes current");
+}
+
+#[test]
+fn a_lost_message_at_any_point_of_a_catch_up_loses_no_write_and_no_read() {
+    for step_count in 0..200 {
+        let (mut cluster, _) = read_during_stall(60, 10);
+        let resyncs = resync_count(&cluster);
+        for _ in 0..step_count {
+            cluster.wait(4);
+            cluster.step(0, Fate::Delivered);
+        }
+        cluster.step(0, Fate::Lost);
+        cluster.converge();
+        assert!(has_new_keys(&cluster));
+        assert_eq!(reported_count(&cluster), 60, "step {step_count}");
+        assert_eq!(
+            (resync_count(&cluster), cluster.verdict()),
+            (resyncs, Ok(()))
+        );
+    }
+}
+
+#[test]
+fn a_standby_that_restarts_at_any_point_of_a_catch_up_gets_all_items() {
+    for (_, mut cluster) in each_round_of_a_catch_up() {
+        let values = Vec::from_iter((0..70).map(|key| cluster.value(0, key).unwrap()));
+        cluster.stop(1, Exit::Crash);
+        cluster.start(1, Origin::Empty);
+        cluster.converge();
+        expect_replicas(&cluster, &values);
+        assert_eq!(cluster.verdict(), Ok(()));
+    }
+}
+
+#[test]
+fn a_primary_stops_only_after_both_scans_of_a_catch_up() {
+    // A node does not wait for a peer that it has yet to reach again.
+    for (round_count, mut cluster) in each_round_of_a_catch_up().skip(1) {
+        cluster.stop(0, Exit::Cold);
+        assert!(has_new_keys(&cluster));
+        assert_eq!(reported_count(&cluster), 60, "round {round_count}");
+    }
+}
+
+#[test]
+fn the_peer_learns_that_it_has_all_changes_while_reads_are_left() {
+    let mut cluster = scanning_for_reads();
+    cluster.step(0, Fate::Delivered);
+    let turn = cluster.network.request(0).unwrap().turn.as_ref().unwrap();
+    assert!(turn.batch.has_all_changes && !turn.batch.is_drained);
+}
+
+#[test]
+fn a_primary_that_crashes_during_the_scan_for_reads_loses_no_write() {
+    let mut cluster = scanning_for_reads();
+    let values = Vec::from_iter((0..70).map(|key| cluster.value(0, key)));
+    cluster.stop(0, Exit::Crash);
+    cluster.start(0, Origin::Empty);
+    cluster.converge();
+    for (key, value) in values.into_iter().enumerate() {
+        cluster.expect_on_both(key, value);
+    }
+    assert_eq!(cluster.verdict(), Ok(()));
+}
+
+#[test]
+fn a_write_on_the_standby_during_the_scan_for_reads_reaches_the_primary_without_a_resync() {
+    let mut cluster = scanning_for_reads();
+    let resyncs = resync_count(&cluster);
+    let value = cluster.set(1, 60);
+    cluster.converge();
+    cluster.expect_on_both(60, Some(value));
+    assert_eq!(
+        (resync_count(&cluster), cluster.verdict()),
+        (resyncs, Ok(()))
+    );
 }
 
 /// Runs until either node of a pair reports that it is current.
