@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use super::dirty::Budget;
 use super::message::ENTRY_COUNT_MAX;
+#[cfg(test)]
+use super::policy::ModeRule;
 #[cfg(any(test, feature = "testing"))]
 use super::policy::Safeguard;
 
@@ -111,6 +113,9 @@ pub struct Limits {
     /// A safeguard that the simulation leaves out.
     #[cfg(any(test, feature = "testing"))]
     pub omitted: Option<Safeguard>,
+    /// Likewise a rule of the mode.
+    #[cfg(test)]
+    pub(super) omitted_mode_rule: Option<ModeRule>,
 }
 
 impl Limits {
@@ -139,6 +144,8 @@ impl Limits {
             reboot_wait: None,
             #[cfg(any(test, feature = "testing"))]
             omitted: None,
+            #[cfg(test)]
+            omitted_mode_rule: None,
         }
     }
 

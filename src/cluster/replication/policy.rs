@@ -1,8 +1,11 @@
-//! The safeguards of the protocol, and which of them a node applies.
+//! The rules that differ between the modes, and the safeguards that only tests switch off.
 //!
 //! A sharded cluster and a pair share one engine. [`Policy`] holds the differences between their rules, so that no
 //! rule of the exchange has to ask for the mode. The other differences are how keys map to links, in `routing.rs`, and
 //! when a node serves, in `readiness/`.
+//!
+//! The simulation omits a [`ModeRule`] or a [`Safeguard`] to show that it detects the failure that the omitted one
+//! prevents.
 
 use super::pair::PairRole;
 use super::{Mode, Settings};
@@ -14,6 +17,8 @@ pub(super) struct Policy {
     role: Option<PairRole>,
     #[cfg(any(test, feature = "testing"))]
     omitted: Option<Safeguard>,
+    #[cfg(test)]
+    omitted_mode_rule: Option<ModeRule>,
 }
 
 impl Policy {
@@ -25,6 +30,8 @@ impl Policy {
             },
             #[cfg(any(test, feature = "testing"))]
             omitted: settings.limits.omitted,
+            #[cfg(test)]
+            omitted_mode_rule: settings.limits.omitted_mode_rule,
         }
     }
 
@@ -33,37 +40,47 @@ impl Policy {
         Self {
             role,
             omitted: None,
+            omitted_mode_rule: None,
         }
     }
 
-    pub(super) fn has(self, safeguard: Safeguard) -> bool {
-        use Safeguard as S;
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn test_omits(self, safeguard: Safeguard) -> bool {
+        self.omitted == Some(safeguard)
+    }
 
-        #[cfg(any(test, feature = "testing"))]
-        if self.omitted == Some(safeguard) {
+    #[cfg(not(any(test, feature = "testing")))]
+    pub(super) const fn test_omits(self, _: Safeguard) -> bool {
+        false
+    }
+
+    pub(super) fn has(self, rule: ModeRule) -> bool {
+        use ModeRule as R;
+
+        #[cfg(test)]
+        if self.omitted_mode_rule == Some(rule) {
             return false;
         }
-        match safeguard {
-            S::Pause | S::History => self.role.is_none(),
-            S::PairMirrors | S::PairFlush | S::PairKeeps | S::PairSavesChanges => {
+        match rule {
+            R::History => self.role.is_none(),
+            R::PairMirrors | R::PairFlush | R::PairKeeps | R::PairSavesChanges => {
                 self.role.is_some()
             }
-            S::PairFailback
-            | S::PairDropsFile
-            | S::PairOrders
-            | S::PairSessions
-            | S::PairAwaitsStandby => self.role == Some(PairRole::Primary),
-            S::PairWatches
-            | S::PairEmpties
-            | S::PairSavesNoCopy
-            | S::PairHolds
-            | S::PairLingers
-            | S::PairReconnects
-            | S::PairDelivers
-            | S::PairStaysReady
-            | S::PairOutdates
-            | S::PairInfersConflicts => self.role == Some(PairRole::Standby),
-            _ => true,
+            R::PairFailback
+            | R::PairDropsFile
+            | R::PairOrders
+            | R::PairSessions
+            | R::PairAwaitsStandby => self.role == Some(PairRole::Primary),
+            R::PairWatches
+            | R::PairEmpties
+            | R::PairSavesNoCopy
+            | R::PairHolds
+            | R::PairLingers
+            | R::PairReconnects
+            | R::PairDelivers
+            | R::PairStaysReady
+            | R::PairOutdates
+            | R::PairInfersConflicts => self.role == Some(PairRole::Standby),
         }
     }
 
@@ -77,6 +94,11 @@ impl Policy {
         self.role.is_some()
     }
 
+    /// Whether a rebalance can move keys between the nodes.
+    pub(super) const fn has_rebalances(self) -> bool {
+        self.role.is_none()
+    }
+
     /// Whether listings skip the replicas of a running primary. A pair is listed through one of its nodes, so no key
     /// can appear twice.
     pub(super) const fn hides_replicas(self) -> bool {
@@ -84,7 +106,54 @@ impl Policy {
     }
 }
 
-/// The simulation disables the safeguards one at a time, to show that it detects the failure that each one prevents.
+/// A rule that applies only in a sharded cluster, in a pair, or to one node of a pair. [`Policy::has`] says where.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum ModeRule {
+    /// The replica node remembers delivered tombstones and flushes.
+    History,
+    /// A resync replaces and removes the items that clients once wrote on a standby.
+    PairMirrors,
+    /// A flush on a standby applies to everything on the primary.
+    PairFlush,
+    /// The replicas of a standby do not age.
+    PairKeeps,
+    /// The primary of a pair is not ready while the changes of a failover arrive.
+    PairFailback,
+    /// A new standby answers no request until it has all items. Otherwise a client misses its session there and stores
+    /// an empty one, which then replaces the real one on the primary.
+    PairHolds,
+    /// A standby does not stop before the load balancer has failed back.
+    PairLingers,
+    /// Nor does it stop while a primary that answers again has yet to send a request.
+    PairReconnects,
+    /// A standby delivers the changes of its last clients before it exits.
+    PairDelivers,
+    /// The primary does not hand its clients to a standby that would hold their requests.
+    PairStaysReady,
+    /// The primary of a pair discards the items of an outdated file, except for undelivered writes.
+    PairDropsFile,
+    /// A file of release 0.6.0 is also outdated if the primary has received changes from the standby since it was
+    /// saved.
+    PairOutdates,
+    /// A write that a standby's full dirty set did not record still conflicts with a change from the primary.
+    PairInfersConflicts,
+    /// The writes of a failover replace those that the primary took just before it.
+    PairOrders,
+    /// A file is outdated unless it names the standby's last session, whatever the clock says.
+    PairSessions,
+    /// The final file of a node has its undelivered changes, even if it is a snapshot.
+    PairSavesChanges,
+    /// The final file of a standby has no item that the primary has received.
+    PairSavesNoCopy,
+    /// A starting primary stays unready while the standby may be serving.
+    PairAwaitsStandby,
+    /// A standby does not drop its replicas just because another server answers at the primary's address.
+    PairWatches,
+    /// A standby drops its replicas if the primary evidently serves without it.
+    PairEmpties,
+}
+
+/// A switch for tests. No mode or option turns one off, so [`Policy::test_omits`] is always false in production.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Safeguard {
     /// A resync ends with the removal of the replicas that it did not confirm.
@@ -105,8 +174,6 @@ pub enum Safeguard {
     TrackWithoutList,
     /// Replicas replace the items of a file only if they are newer.
     FileAge,
-    /// The replica node remembers delivered tombstones and flushes.
-    History,
     /// Recovery does not send unmarked items that the last resync did not confirm.
     Strays,
     /// A primary whose dirty set has overflowed stores nothing from its peer.
@@ -159,44 +226,4 @@ pub enum Safeguard {
     Pause,
     /// The replicas of running primaries are dropped before a rebalance, and when the node list changes.
     Ending,
-    /// A resync replaces and removes the items that clients once wrote on a standby.
-    PairMirrors,
-    /// A flush on a standby applies to everything on the primary.
-    PairFlush,
-    /// The replicas of a standby do not age.
-    PairKeeps,
-    /// The primary of a pair is not ready while the changes of a failover arrive.
-    PairFailback,
-    /// A new standby answers no request until it has all items. Otherwise a client misses its session there and stores
-    /// an empty one, which then replaces the real one on the primary.
-    PairHolds,
-    /// A standby does not stop before the load balancer has failed back.
-    PairLingers,
-    /// Nor does it stop while a primary that answers again has yet to send a request.
-    PairReconnects,
-    /// A standby delivers the changes of its last clients before it exits.
-    PairDelivers,
-    /// The primary does not hand its clients to a standby that would hold their requests.
-    PairStaysReady,
-    /// The primary of a pair discards the items of an outdated file, except for undelivered writes.
-    PairDropsFile,
-    /// A file of release 0.6.0 is also outdated if the primary has received changes from the standby since it was
-    /// saved.
-    PairOutdates,
-    /// A write that a standby's full dirty set did not record still conflicts with a change from the primary.
-    PairInfersConflicts,
-    /// The writes of a failover replace those that the primary took just before it.
-    PairOrders,
-    /// A file is outdated unless it names the standby's last session, whatever the clock says.
-    PairSessions,
-    /// The final file of a node has its undelivered changes, even if it is a snapshot.
-    PairSavesChanges,
-    /// The final file of a standby has no item that the primary has received.
-    PairSavesNoCopy,
-    /// A starting primary stays unready while the standby may be serving.
-    PairAwaitsStandby,
-    /// A standby does not drop its replicas just because another server answers at the primary's address.
-    PairWatches,
-    /// A standby drops its replicas if the primary evidently serves without it.
-    PairEmpties,
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::Replication;
 use super::link::primary::Contact;
-use super::policy::Safeguard;
+use super::policy::{ModeRule, Safeguard};
 use super::routing::{LinkId, Role};
 use super::topology::Peering;
 
@@ -28,12 +28,12 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether the reachable peers have everything that this node had at [`Self::begin_shutdown`].
     pub fn may_stop(&self, now: Duration) -> bool {
-        let waits_for_resyncs = self.policy.has(Safeguard::ReadyAndStop);
+        let waits_for_resyncs = !self.policy.test_omits(Safeguard::ReadyAndStop);
         let has_clients = self
             .pair
             .as_ref()
             .is_some_and(|pair| pair.awaits_load_balancer(now));
-        if has_clients && self.policy.has(Safeguard::PairLingers) {
+        if has_clients && self.policy.has(ModeRule::PairLingers) {
             return false;
         }
         self.all_peerings(|number, peering| {
@@ -50,7 +50,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 return false;
             }
             // The primary of a pair reconnects on its own schedule, and only its requests fetch the standby's changes.
-            if self.policy.has(Safeguard::PairReconnects)
+            if self.policy.has(ModeRule::PairReconnects)
                 && primary.has_reconnected_within(self.limits.silence, now)
             {
                 return false;
@@ -80,7 +80,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             if primary.contact != Contact::Connected {
                 return true;
             }
-            if !self.policy.has(Safeguard::PairDelivers) {
+            if !self.policy.has(ModeRule::PairDelivers) {
                 return primary.outbox.is_empty(&self.stripes, link(Role::Primary));
             }
             drop(primary);

@@ -102,7 +102,7 @@ impl PeerView {
     }
 
     pub(super) fn initial_sync(&self, policy: Policy, now: Duration) -> InitialSync {
-        let has_replicas = self.has_replicas || !policy.has(Safeguard::ReadyAndStop);
+        let has_replicas = self.has_replicas || policy.test_omits(Safeguard::ReadyAndStop);
         let is_over = match self.contact {
             Contact::Unknown => false,
             _ if self.has_own_items && has_replicas => true,
@@ -135,7 +135,7 @@ impl PeerView {
                 } else {
                     PEER_WAIT_MIN
                 };
-                policy.has(Safeguard::AwaitsPeers) && now < self.linked_at + wait
+                !policy.test_omits(Safeguard::AwaitsPeers) && now < self.linked_at + wait
             }
         }
     }

@@ -9,7 +9,7 @@ use super::PEER_WAIT_MAX;
 use super::peer::{InitialSync, PeerView};
 use super::service::{Held, Service};
 use crate::replication::link::primary::Contact;
-use crate::replication::policy::{Policy, Safeguard};
+use crate::replication::policy::{ModeRule, Policy};
 
 /// `is_far_behind` says that the workers are still executing old requests, long after a stall.
 pub(super) fn decide(
@@ -25,7 +25,7 @@ pub(super) fn decide(
             Contact::Connected => Service::Recovering(Held::AllKeys),
             _ => Service::AwaitingStandby,
         }
-    } else if (standby.is_failing_back || is_far_behind) && policy.has(Safeguard::PairFailback) {
+    } else if (standby.is_failing_back || is_far_behind) && policy.has(ModeRule::PairFailback) {
         Service::FailingBack
     } else {
         Service::Serving
@@ -39,7 +39,7 @@ pub(super) fn awaits_standby(standby: &PeerView, policy: Policy, now: Duration) 
         InitialSync::Pending => true,
         InitialSync::Over => false,
         InitialSync::Impossible => {
-            policy.has(Safeguard::PairAwaitsStandby) && !may_serve_alone(standby, now)
+            policy.has(ModeRule::PairAwaitsStandby) && !may_serve_alone(standby, now)
         }
     }
 }

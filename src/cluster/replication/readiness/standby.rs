@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::HOLD_MAX;
 use super::peer::PeerView;
 use super::service::{Held, Service};
-use crate::replication::policy::{Policy, Safeguard};
+use crate::replication::policy::{ModeRule, Policy};
 
 /// The longest time for which a standby holds requests for a primary that answers its requests, but sends none.
 const MUTE_HOLD_MAX: Duration = Duration::from_secs(10);
@@ -24,7 +24,7 @@ pub(super) fn decide(
     let has_finished_startup =
         previous.has_finished_startup() || !primary.delays_startup(policy, now);
     // Keys that have been released are not held again.
-    let may_hold = *previous.held() != Held::Nothing && policy.has(Safeguard::PairHolds);
+    let may_hold = *previous.held() != Held::Nothing && policy.has(ModeRule::PairHolds);
     let awaits_items = may_hold && is_sending_items(primary, now);
     let awaits_reboot =
         may_hold && reboot_wait.is_some_and(|wait| may_return_with_items(primary, wait, now));

@@ -70,8 +70,10 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts all nodes, empty and with all rules.
     pub(super) fn new(layout: Rc<Layout>, mut limits: Limits, omitted: Option<Omission>) -> Self {
-        if let Some(Omission::Engine(safeguard)) = omitted {
-            limits.omitted = Some(safeguard);
+        match omitted {
+            Some(Omission::Engine(safeguard)) => limits.omitted = Some(safeguard),
+            Some(Omission::Mode(rule)) => limits.omitted_mode_rule = Some(rule),
+            Some(Omission::DropAtStop | Omission::SnapshotWithoutReplicas) | None => {}
         }
         let simultaneous_ms = u64::try_from(2 * limits.simultaneous.as_millis()).unwrap();
         let nodes = layout.nodes.iter().map(|_| SimulatedNode::default());

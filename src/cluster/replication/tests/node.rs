@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::super::link::primary::Primary;
 use super::super::link::replica::Replica;
+use super::super::policy::ModeRule;
 use super::super::routing::{LinkId, Role};
 use super::super::{
     Change, FileKind, Items, Limits, LoadedFile, OutgoingLink, Replication, Safeguard, SaveKind,
@@ -15,14 +16,27 @@ use crate::Node;
 
 pub(super) type Engine = Replication<Vec<u8>>;
 
-/// A safeguard that is left out, to show that the simulation notices.
+/// A safeguard or a rule that is left out, to show that the simulation notices.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Omission {
     Engine(Safeguard),
+    Mode(ModeRule),
     /// The memory file keeps the replicas.
     DropAtStop,
     /// Snapshots contain the replicas.
     SnapshotWithoutReplicas,
+}
+
+impl From<Safeguard> for Omission {
+    fn from(safeguard: Safeguard) -> Self {
+        Self::Engine(safeguard)
+    }
+}
+
+impl From<ModeRule> for Omission {
+    fn from(rule: ModeRule) -> Self {
+        Self::Mode(rule)
+    }
 }
 
 /// Where a starting node gets its items.

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::super::message::{ChangeEvidence, Content, Entry};
+use super::super::policy::ModeRule;
 use super::super::{Change, FileKind, Items, Limits, Safeguard};
 use super::chaos::Chaos;
 use super::cluster::{Cluster, Exit, small_limits};
@@ -66,15 +67,14 @@ fn overlapping_faults_expose_omitted_safeguards() {
 #[test]
 fn routine_operations_expose_omitted_safeguards() {
     larder_test_support::long_running!();
-    for safeguard in [
-        Safeguard::RecoverFirst,
-        Safeguard::NoListWaits,
-        Safeguard::History,
-        Safeguard::Refresh,
-        Safeguard::ReadyAndStop,
+    for omitted in [
+        Omission::Engine(Safeguard::RecoverFirst),
+        Omission::Engine(Safeguard::NoListWaits),
+        Omission::Mode(ModeRule::History),
+        Omission::Engine(Safeguard::Refresh),
+        Omission::Engine(Safeguard::ReadyAndStop),
     ] {
-        let omitted = Some(Omission::Engine(safeguard));
-        let fails = |seed| Routine::new(seed, omitted).run().is_err();
+        let fails = |seed| Routine::new(seed, Some(omitted)).run().is_err();
         assert!(seeds().any(fails), "{omitted:?}");
     }
 }

@@ -1,6 +1,7 @@
 //! Histories in which the nodes of a pair cannot replicate, and only the reports of the load balancers reach them.
 
-use super::super::super::{FileKind, Items, PairRole, PeerWait, Safeguard};
+use super::super::super::policy::ModeRule;
+use super::super::super::{FileKind, Items, PairRole, PeerWait};
 use super::super::cluster::Exit;
 use super::super::network::Fate;
 use super::super::node::Origin;
@@ -27,7 +28,7 @@ fn has_replicas(pair: &Deployment) -> bool {
 #[test]
 fn an_empty_primary_does_not_take_the_clients_from_the_standby() {
     for refuses in [false, true] {
-        assert_needs(Safeguard::PairAwaitsStandby, 3, |pair| {
+        assert_needs(ModeRule::PairAwaitsStandby, 3, |pair| {
             pair.stop(PRIMARY, Exit::Cold);
             pair.break_link(refuses);
             pair.launch(PRIMARY, Origin::Empty);
@@ -118,7 +119,7 @@ fn an_empty_standby_is_not_ready_while_its_primary_is_running() {
 
 #[test]
 fn a_restart_after_a_link_failure_does_not_undo_its_deletions() {
-    assert_needs(Safeguard::PairEmpties, 3, |pair| {
+    assert_needs(ModeRule::PairEmpties, 3, |pair| {
         pair.break_link(true);
         pair.send(Command::Delete(0));
         pair.run(10_200);
@@ -168,7 +169,7 @@ fn silence_deletes_nothing() {
 
 #[test]
 fn another_server_at_the_address_of_a_lost_primary_deletes_nothing() {
-    assert_needs(Safeguard::PairWatches, 3, |pair| {
+    assert_needs(ModeRule::PairWatches, 3, |pair| {
         pair.crash(PRIMARY);
         pair.await_failover();
         pair.cluster.network.has_stranger = true;

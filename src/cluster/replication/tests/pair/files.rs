@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::super::super::policy::ModeRule;
 use super::super::super::{DelayedFlush, FileKind, PEER_WAIT_MAX, Safeguard};
 use super::super::cluster::Exit;
 use super::super::node::{Omission, Origin};
@@ -25,7 +26,7 @@ fn discard_count(pair: &Deployment) -> u64 {
 
 #[test]
 fn an_old_snapshot_restores_nothing_that_the_standby_lacks() {
-    assert_needs(Safeguard::PairDropsFile, 3, |pair| {
+    assert_needs(ModeRule::PairDropsFile, 3, |pair| {
         pair.cluster.save_snapshot(PRIMARY);
         pair.send(Command::Flush(b"a1"));
         pair.send(Command::Delete(2));
@@ -39,7 +40,7 @@ fn an_old_snapshot_restores_nothing_that_the_standby_lacks() {
 
 #[test]
 fn an_old_snapshot_stays_old_if_it_is_saved_again() {
-    assert_needs(Safeguard::PairSessions, 3, |pair| {
+    assert_needs(ModeRule::PairSessions, 3, |pair| {
         pair.cluster.save_snapshot(PRIMARY);
         pair.send(Command::Delete(0));
         pair.run(200);
@@ -57,7 +58,7 @@ fn an_old_snapshot_stays_old_if_it_is_saved_again() {
 /// The sessions decide, or with the files of release 0.6.0 the clock. Each must suffice.
 #[test]
 fn an_old_snapshot_stays_old_if_the_clock_is_set_back() {
-    for omitted in [None, Some(Omission::Engine(Safeguard::PairSessions))] {
+    for omitted in [None, Some(Omission::Mode(ModeRule::PairSessions))] {
         let mut pair = filled_pair(3, omitted);
         pair.cluster.save_snapshot(PRIMARY);
         pair.cluster.nodes[PRIMARY].store.clock_step_ms.set(600_000);
@@ -105,7 +106,7 @@ fn the_final_snapshot_of_the_last_release_is_kept() {
 
 #[test]
 fn a_snapshot_of_the_last_release_is_outdated_once_the_primary_has_received_later_changes() {
-    assert_needs(Safeguard::PairOutdates, 20, |pair| {
+    assert_needs(ModeRule::PairOutdates, 20, |pair| {
         pair.stop(PRIMARY, SNAPSHOT);
         pair.cluster.nodes[PRIMARY].downgrade_snapshot();
         pair.await_failover();
@@ -138,11 +139,11 @@ fn shut_down_both(pair: &mut Deployment, (exit, origin): (Exit, Origin), command
 
 #[test]
 fn both_nodes_come_back_with_everything_after_a_clean_shutdown() {
-    assert_needs(Safeguard::PairSavesChanges, 3, |pair| {
+    assert_needs(ModeRule::PairSavesChanges, 3, |pair| {
         shut_down_both(pair, FILES[1], &[Command::Delete(0), Command::Set(1)]);
     });
     for file in FILES {
-        assert_needs(Safeguard::PairSavesNoCopy, 3, |pair| {
+        assert_needs(ModeRule::PairSavesNoCopy, 3, |pair| {
             pair.send(Command::Touch(0, 4));
             shut_down_both(pair, file, &[Command::Touch(0, 60), Command::Touch(1, 1)]);
         });
@@ -194,7 +195,7 @@ fn a_flush_is_replicated_after_each_start_from_the_same_snapshot() {
 
 #[test]
 fn a_standby_does_not_save_the_writes_that_it_has_delivered() {
-    assert_needs(Safeguard::PairSavesNoCopy, 3, |pair| {
+    assert_needs(ModeRule::PairSavesNoCopy, 3, |pair| {
         pair.cut_off(PRIMARY);
         pair.await_failover();
         pair.send(Command::Set(0));
@@ -247,7 +248,7 @@ fn reboot_standby_first(pair: &mut Deployment) {
 #[test]
 fn a_miss_on_a_standby_that_has_booted_first_deletes_no_saved_item() {
     for delay_ms in [7000, 89_700] {
-        assert_needs(Safeguard::PairHolds, 20, |pair| {
+        assert_needs(ModeRule::PairHolds, 20, |pair| {
             reboot_standby_first(pair);
             pair.run(delay_ms);
             pair.send(Command::Replace(0));

@@ -1,6 +1,7 @@
 //! For each rule that is specific to pairs, a history that ends in a violation without it.
 
-use super::super::super::{CopyState, Safeguard};
+use super::super::super::CopyState;
+use super::super::super::policy::ModeRule;
 use super::super::Dice;
 use super::super::cluster::Exit;
 use super::super::node::{Omission, Origin};
@@ -19,10 +20,10 @@ pub(super) fn filled_pair(key_count: usize, omitted: Option<Omission>) -> Deploy
     pair
 }
 
-/// The history must pass with all safeguards, and fail without the given one.
+/// The history must pass with all rules and safeguards, and fail without the given one.
 #[track_caller]
 pub(super) fn assert_needs(
-    safeguard: Safeguard,
+    rule: impl Into<Omission>,
     key_count: usize,
     history: impl Fn(&mut Deployment),
 ) {
@@ -32,12 +33,12 @@ pub(super) fn assert_needs(
         pair.cluster.verdict()
     };
     assert_eq!(run(None), Ok(()));
-    assert_ne!(run(Some(Omission::Engine(safeguard))), Ok(()));
+    assert_ne!(run(Some(rule.into())), Ok(()));
 }
 
 #[test]
 fn a_resync_removes_what_the_standby_has_kept_from_an_earlier_failover() {
-    assert_needs(Safeguard::PairMirrors, 3, |pair| {
+    assert_needs(ModeRule::PairMirrors, 3, |pair| {
         pair.hang(PRIMARY);
         pair.await_failover();
         pair.fill();
@@ -54,7 +55,7 @@ fn a_resync_removes_what_the_standby_has_kept_from_an_earlier_failover() {
 
 #[test]
 fn a_flush_reaches_a_primary_that_is_ready_but_has_no_clients_yet() {
-    assert_needs(Safeguard::PairFlush, 3, |pair| {
+    assert_needs(ModeRule::PairFlush, 3, |pair| {
         pair.crash(PRIMARY);
         pair.await_failover();
         pair.start(PRIMARY, Origin::Empty);
@@ -67,7 +68,7 @@ fn a_flush_reaches_a_primary_that_is_ready_but_has_no_clients_yet() {
 
 #[test]
 fn a_flush_during_a_hang_covers_the_undelivered_and_the_queued_writes_of_the_primary() {
-    assert_needs(Safeguard::PairFlush, 3, |pair| {
+    assert_needs(ModeRule::PairFlush, 3, |pair| {
         pair.send(Command::Set(0));
         pair.hang(PRIMARY);
         pair.send(Command::Set(1));
@@ -84,7 +85,7 @@ fn a_flush_during_a_hang_covers_the_undelivered_and_the_queued_writes_of_the_pri
 #[test]
 fn a_queued_request_does_not_overwrite_a_write_for_which_the_dirty_set_had_no_room() {
     const KEY_COUNT: usize = 40;
-    assert_needs(Safeguard::PairInfersConflicts, KEY_COUNT, |pair| {
+    assert_needs(ModeRule::PairInfersConflicts, KEY_COUNT, |pair| {
         pair.hang(PRIMARY);
         pair.send(Command::Set(KEY_COUNT - 1));
         pair.await_failover();
@@ -99,7 +100,7 @@ fn the_writes_of_a_failover_replace_the_undelivered_and_the_queued_ones_of_the_p
     // These are more keys than fit into a batch, so each node receives some of the other's changes first.
     const KEY_COUNT: usize = 12;
     for hangs in [true, false] {
-        assert_needs(Safeguard::PairOrders, KEY_COUNT, |pair| {
+        assert_needs(ModeRule::PairOrders, KEY_COUNT, |pair| {
             pair.keys().for_each(|key| pair.send(Command::Set(key)));
             if hangs {
                 pair.hang(PRIMARY);
@@ -147,7 +148,7 @@ fn a_key_that_clients_write_on_both_sides_of_a_partition_becomes_a_miss() {
 
 #[test]
 fn replicas_do_not_age() {
-    assert_needs(Safeguard::PairKeeps, 3, |pair| {
+    assert_needs(ModeRule::PairKeeps, 3, |pair| {
         pair.crash(PRIMARY);
         pair.run(3500);
     });
@@ -155,7 +156,7 @@ fn replicas_do_not_age() {
 
 #[test]
 fn clients_stay_on_the_standby_until_its_backlog_has_arrived() {
-    assert_needs(Safeguard::PairFailback, 24, |pair| {
+    assert_needs(ModeRule::PairFailback, 24, |pair| {
         pair.cut_off(PRIMARY);
         pair.await_failover();
         pair.fill();
@@ -169,7 +170,7 @@ fn clients_stay_on_the_standby_until_its_backlog_has_arrived() {
 
 #[test]
 fn a_new_standby_holds_requests_until_it_has_all_items() {
-    assert_needs(Safeguard::PairHolds, 20, |pair| {
+    assert_needs(ModeRule::PairHolds, 20, |pair| {
         pair.crash(STANDBY);
         pair.exchange_ms = 100;
         pair.launch(STANDBY, Origin::Empty);
@@ -180,7 +181,7 @@ fn a_new_standby_holds_requests_until_it_has_all_items() {
 
 #[test]
 fn the_standby_does_not_stop_before_the_load_balancer_has_failed_back() {
-    assert_needs(Safeguard::PairLingers, 20, |pair| {
+    assert_needs(ModeRule::PairLingers, 20, |pair| {
         pair.stop(PRIMARY, Exit::Cold);
         pair.await_failover();
         pair.exchange_ms = 100;
@@ -191,7 +192,7 @@ fn the_standby_does_not_stop_before_the_load_balancer_has_failed_back() {
 
 #[test]
 fn the_standby_does_not_stop_while_the_primary_is_about_to_reconnect() {
-    assert_needs(Safeguard::PairReconnects, 3, |pair| {
+    assert_needs(ModeRule::PairReconnects, 3, |pair| {
         pair.cut_off(PRIMARY);
         pair.run(3000);
         pair.fill();
@@ -206,7 +207,7 @@ fn the_standby_does_not_stop_while_the_primary_is_about_to_reconnect() {
 
 #[test]
 fn a_standby_that_still_has_clients_delivers_their_last_writes() {
-    assert_needs(Safeguard::PairDelivers, 3, |pair| {
+    assert_needs(ModeRule::PairDelivers, 3, |pair| {
         pair.cluster.nodes[STANDBY].engine().begin_shutdown();
         let value = pair.cluster.set(STANDBY, 0);
         while !pair.cluster.nodes[STANDBY].engine().is_delivered() {
@@ -218,7 +219,7 @@ fn a_standby_that_still_has_clients_delivers_their_last_writes() {
 
 #[test]
 fn a_primary_that_has_started_alone_stays_ready_when_the_standby_joins() {
-    assert_needs(Safeguard::PairStaysReady, 3, |pair| {
+    assert_needs(ModeRule::PairStaysReady, 3, |pair| {
         pair.send(Command::Flush(b""));
         pair.crash(STANDBY);
         pair.crash(PRIMARY);
