@@ -400,27 +400,34 @@ fn socket_activation_works_with_stored_items() {
 }
 
 #[test]
-fn without_a_service_manager_the_options_log_a_warning() {
+fn without_a_service_manager_listeners_are_not_kept() {
     // Waiting for readiness takes a service manager. With FOLDER/socket, the start would not wait for the port file.
     let server = Server::start_unready(&[
         "-l127.0.0.1",
         "-p-1",
-        "--keep-memory",
         "--keep-listeners",
         "-s",
         "FOLDER/unix",
     ]);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    for option in ["--keep-memory: ", "--keep-listeners: "] {
-        let warning = format!("{option}no effect without systemd");
-        assert!(server.log().contains(&warning), "{}", server.log());
-    }
+    let warning = "--keep-listeners: no effect without systemd";
+    assert!(server.log().contains(warning), "{}", server.log());
     let path = server.folder().join("unix");
     UnixStream::connect(&path).expect("a socket");
     server.signal(Signal::TERM);
     let mut server = server;
     assert!(server.await_exit().success(), "{}", server.log());
     assert!(!path.exists(), "the socket file is removed");
+}
+
+#[test]
+fn keep_memory_is_refused_without_a_service_manager() {
+    let flags = ["-uroot", "-l127.0.0.1", "-p-1", "--keep-memory"];
+    let refused = run(&flags, &[]);
+    assert_eq!(refused.code, Some(64), "{}", refused.stderr);
+    assert!(refused.stderr.contains("use -e FILE"), "{}", refused.stderr);
+    let checked = run(&[&flags[..], &["--check-config"]].concat(), &[]);
+    assert_eq!(checked.code, Some(0), "{}", checked.stderr);
     let both = run(&["--keep-memory", "-e", "/nowhere/memory"], &[]);
     assert_eq!(both.code, Some(64), "{}", both.stderr);
 }
