@@ -290,7 +290,7 @@ groups:
           rule: snapshot
         annotations:
           summary: "{{ $labels.instance }} cannot write its snapshot"
-          description: "After a crash, only the items in the last successful snapshot are restored. Find the error with `journalctl -t larderd`, and check the free disk space."
+          description: "The snapshot at shutdown may fail too, and the next start then has none to load. Find the error with `journalctl -t larderd`, and check the free disk space."
 
       - alert: LarderFlashFails
         expr: increase(larder_flash_write_errors_total[1h]) + increase(larder_flash_lost_values_total[1h]) > 0

@@ -124,10 +124,6 @@ pub(super) fn snapshot(state: &AdminState, _: &HttpRequest<'_>) -> ActionResult 
     match state.shared.server.snapshot() {
         SnapshotReply::Begun => Ok("a snapshot is being written".to_owned()),
         SnapshotReply::Busy => Err((HttpStatus::Conflict, "a snapshot is already in progress")),
-        SnapshotReply::Off if state.shared.settings.at_startup().snapshot_once_s != 0 => Err((
-            HttpStatus::Forbidden,
-            "with --snapshot-once, only a shutdown writes a snapshot",
-        )),
         SnapshotReply::Off => Err((HttpStatus::Forbidden, "snapshots are disabled (--snapshot)")),
     }
 }

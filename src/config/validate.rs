@@ -97,7 +97,7 @@ fn check_storage(config: &Config) -> Result<(), String> {
     }
     if config.snapshot_once_s != 0 && config.snapshot_interval_s != 0 {
         return Err(
-            "--snapshot-once: it writes snapshots only at shutdown; remove --snapshot-interval"
+            "--snapshot-once: it limits the age of a snapshot that is loaded once; remove --snapshot-interval"
                 .to_owned(),
         );
     }

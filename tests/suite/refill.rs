@@ -253,7 +253,11 @@ impl Source {
             self.server.signal(Signal::TERM);
             self.server.await_exit();
         }
-        let snapshot = self.server.folder().join("snapshot");
+        // A snapshot loads only once, so each server gets a copy.
+        let folder = self.server.folder();
+        let copy = tempfile::NamedTempFile::new_in(folder).expect("a file");
+        let (_, snapshot) = copy.keep().expect("a file");
+        std::fs::copy(folder.join("snapshot"), &snapshot).expect("a snapshot");
         Server::start(&[flags, &["-v", "--snapshot", path_text(&snapshot)]].concat())
     }
 }

@@ -350,7 +350,9 @@ Examples:
     Load(load::LoadArgs),
     /// Make larderd write a snapshot, and wait until it is complete
     #[command(after_help = "\
-larderd must be running with --snapshot. memcached has no snapshots.
+larderd must be running with --snapshot FILE. It writes FILE.requested, which no start loads by itself. To return to \
+that snapshot, stop larderd, copy it to FILE, and delete any memory file. With --snapshot-interval, it writes FILE \
+instead. memcached has no snapshots.
 
 Examples:
   larder snapshot

@@ -157,25 +157,25 @@ pub(super) const MEMORY: &[Setting] = &[
     },
     Setting {
         name: "snapshot",
-        help: "Enable persistence by saving all items in this file. larderd writes the snapshot at a clean shutdown. \
-               It also writes one in the background at each --snapshot-interval, on SIGUSR2 and on `larder snapshot`. \
-               At startup, larderd loads the snapshot before it serves clients, even if the memory settings have \
-               changed. After a crash, the cache has the items of the last snapshot. \
-               If a background snapshot fails, the previous one is kept.",
+        help: "Enable persistence by saving all items in this file at a clean shutdown. The next start loads it, even if \
+               the memory settings have changed, and empties it before serving clients. After a crash, the cache \
+               therefore starts empty. SIGUSR2 and `larder snapshot` write FILE.requested in the background, which is \
+               loaded only if you copy it to FILE while larderd is stopped.",
         ..text!("FILE", snapshot_file)
     },
     Setting {
         name: "snapshot-interval",
         extended: Some("snapshot_interval"),
-        help: "Interval between snapshots. 0 writes them only at shutdown and on request.",
+        help: "Also write the snapshot at this interval, and return to the last one after a crash. That brings back \
+               changed and deleted items, so use it only for values that never change. The file is then not emptied \
+               at startup, and a requested snapshot replaces it too. If a background snapshot fails, the previous one \
+               is kept. 0 disables this.",
         ..integer!("SECONDS", snapshot_interval_s, 0..=31_536_000)
     },
     Setting {
         name: "snapshot-once",
-        help: "Use the snapshot only to bridge a clean restart that takes at most this long, such as 1h, so that a \
-               crash cannot bring back deleted items. larderd then writes a snapshot only at shutdown, ignores an \
-               older one, and empties the file before it serves clients. A snapshot from before you set this option \
-               counts as clean. 0 disables this.",
+        help: "Discard a snapshot that is older than this, such as 1h, instead of loading it. Cannot be combined with \
+               --snapshot-interval. 0 loads a snapshot of any age.",
         ..integer!("SECONDS", snapshot_once_s, 0..=31_536_000)
     },
     Setting {

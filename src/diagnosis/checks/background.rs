@@ -97,7 +97,7 @@ fn snapshot_space(space: &SnapshotSpace, out: &mut Diagnoses<'_>) {
     out.add(
         Warning,
         format!("the next snapshot may need {expected}, but its disk has {free} free"),
-        "if the snapshot at shutdown fails, the previous one is deleted too",
+        "if the snapshot at shutdown fails, the next start has none to load",
         format!("delete other files or enlarge the disk, until `df -h {directory}` shows more than {expected} available"),
     );
 }
@@ -109,7 +109,7 @@ pub(super) fn snapshot(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     }
     if metrics.events[SnapshotFailures].is_unresolved(metrics.events[Snapshots].last_s) {
         let failures = metrics.events[SnapshotFailures].describe(metrics.period_s);
-        report! { out, Warning; "failed snapshots: {failures}"; "after a crash, only the items in the last successful snapshot are restored";
+        report! { out, Warning; "failed snapshots: {failures}"; "the snapshot at shutdown may fail too, and the next start then has none to load";
         "find the error with `journalctl -t larderd`, and check the free disk space" }
     }
 }

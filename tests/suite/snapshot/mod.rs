@@ -24,6 +24,9 @@ use crate::support::tier::skip;
 use crate::support::values::{document, incompressible};
 use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
+/// A crash returns to the last snapshot. Within a test, none is written unless the test requests it.
+const PERIODIC: &str = "--snapshot-interval=1h";
+
 /// A temporary folder for a snapshot.
 struct Setup {
     folder: tempfile::TempDir,
@@ -46,6 +49,14 @@ impl Setup {
 
     fn start(&self, flags: &[&str]) -> Server {
         Server::start(&self.flags(flags))
+    }
+
+    fn start_periodic(&self, flags: &[&str]) -> Server {
+        self.start(&[&[PERIODIC], flags].concat())
+    }
+
+    fn requested(&self) -> PathBuf {
+        self.file.with_extension("requested")
     }
 
     /// Names of all files in the folder.
@@ -103,7 +114,7 @@ fn stop(mut server: Server, signal: Signal) -> String {
 #[test]
 fn items_are_restored_after_sigkill_with_other_settings() {
     let setup = Setup::new();
-    let server = setup.start(&["-m", "100", "-I", "8m"]);
+    let server = setup.start_periodic(&["-m", "100", "-I", "8m"]);
     let mut client = server.connect();
     let large = "abcdefg".repeat(1_000_000);
     let middle = "m".repeat(60_000);
@@ -157,7 +168,7 @@ fn items_are_restored_after_sigkill_with_other_settings() {
             "no_lru_maintainer",
         ],
     ] {
-        let server = setup.start(flags);
+        let server = setup.start_periodic(flags);
         let mut client = server.connect();
         client.ask("mg plain h v\r\n", "VA 5 h1\r\nvalue\r\n");
         client.ask("mg empty h v\r\n", "VA 0 h0\r\n\r\n");
@@ -258,7 +269,7 @@ fn values_are_intact_after_sigkill_under_load() {
     let mut restored = 0;
     for round in 0..3 {
         let flags = ["-m", "64", "-t", "2", "-o", "snapshot_rate=0"];
-        let server = setup.start(if round % 2 == 0 { &flags } else { &flags[..4] });
+        let server = setup.start_periodic(if round % 2 == 0 { &flags } else { &flags[..4] });
         let mut client = server.connect();
         let mut found = 0;
         for owner in 0..3 {
@@ -361,19 +372,21 @@ fn start_on_small_disk_with(setup: &Setup, prepare: &str, flags: &[&str]) -> Opt
 #[test]
 fn the_final_snapshot_takes_the_space_of_the_previous_one() {
     let setup = Setup::new();
-    let Some(server) = start_on_small_disk(&setup, "true") else {
-        return;
-    };
-    let (_open, disk) = setup.small_disk_of(&server);
-    let value = incompressible(600_000);
-    let mut client = server.connect();
-    client.ask(format!("ms k 600000\r\n{value}\r\n"), "HD\r\n");
-    write_snapshot(&server);
-    client.ask("ms later 1\r\nv\r\n", "HD\r\n");
-    let log = stop(server, Signal::TERM);
-    let written = disk.join("snapshot");
-    assert!(std::fs::copy(written, &setup.file).is_ok(), "{log}");
-    assert_eq!(setup.start(&[]).connect().stat("curr_items"), 2);
+    for flags in [&[][..], &[PERIODIC]] {
+        let Some(server) = start_on_small_disk_with(&setup, "true", flags) else {
+            return;
+        };
+        let (_open, disk) = setup.small_disk_of(&server);
+        let value = incompressible(600_000);
+        let mut client = server.connect();
+        client.ask(format!("ms k 600000\r\n{value}\r\n"), "HD\r\n");
+        write_snapshot(&server);
+        client.ask("ms later 1\r\nv\r\n", "HD\r\n");
+        let log = stop(server, Signal::TERM);
+        let written = disk.join("snapshot");
+        assert!(std::fs::copy(written, &setup.file).is_ok(), "{log}");
+        assert_eq!(setup.start(&[]).connect().stat("curr_items"), 2);
+    }
 }
 
 #[test]
@@ -406,7 +419,7 @@ fn doctor_warns_before_a_snapshot_fails_for_lack_of_space() {
 fn a_full_disk_keeps_the_previous_snapshot() {
     let setup = Setup::new();
     // Blocks of 512 bytes.
-    let server = Server::start_after("ulimit -f 200", &setup.flags(&[]));
+    let server = Server::start_after("ulimit -f 200", &setup.flags(&[PERIODIC]));
     let mut client = server.connect();
     client.ask("set k 0 0 5\r\nfirst\r\n", "STORED\r\n");
     write_snapshot(&server);
@@ -428,7 +441,7 @@ fn a_full_disk_keeps_the_previous_snapshot() {
     client.ask("delete large\r\n", "DELETED\r\n");
     write_snapshot(&server);
     kill(server);
-    let server = setup.start(&[]);
+    let server = setup.start_periodic(&[]);
     server
         .connect()
         .ask("get k\r\n", "VALUE k 0 5\r\nnewer\r\nEND\r\n");
@@ -438,7 +451,7 @@ fn a_full_disk_keeps_the_previous_snapshot() {
 fn a_snapshot_that_became_outdated_is_removed() {
     let setup = Setup::new();
     // Blocks of 512 bytes.
-    let mut server = Server::start_after("ulimit -f 200", &setup.flags(&[]));
+    let mut server = Server::start_after("ulimit -f 200", &setup.flags(&[PERIODIC]));
     let mut client = server.connect();
     client.ask("set k 0 0 3\r\nold\r\n", "STORED\r\n");
     write_snapshot(&server);
@@ -452,7 +465,7 @@ fn a_snapshot_that_became_outdated_is_removed() {
         "{}",
         server.log()
     );
-    let server = setup.start(&[]);
+    let server = setup.start_periodic(&[]);
     server.connect().ask("get k\r\n", "END\r\n");
 }
 
@@ -465,7 +478,7 @@ fn a_kept_copy_gives_way_to_the_last_snapshot() {
     // The first sync of each thread fails.
     let fault = "fdatasync:error=ENOSPC:when=1";
     let new = setup.folder.path().join("snapshot.new");
-    let Some(server) = start_with_fault(&new, fault, &setup.flags(&[])) else {
+    let Some(server) = start_with_fault(&new, fault, &setup.flags(&[PERIODIC])) else {
         return;
     };
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
@@ -481,7 +494,7 @@ fn a_kept_copy_gives_way_to_the_last_snapshot() {
 fn a_slow_disk_at_the_stop_brings_no_old_values_back() {
     needs!("strace");
     let setup = Setup::new();
-    let server = setup.start(&[]);
+    let server = setup.start_periodic(&[]);
     let mut client = server.connect();
     client.ask(
         "set k 0 0 3\r\nold\r\nset gone 0 0 1\r\nx\r\n",
@@ -491,7 +504,7 @@ fn a_slow_disk_at_the_stop_brings_no_old_values_back() {
     // The first sync of each thread is slower than a read from flash may be.
     let fault = "fdatasync:delay_enter=11000000:when=1";
     let new = setup.folder.path().join("snapshot.new");
-    let Some(server) = start_with_fault(&new, fault, &setup.flags(&[])) else {
+    let Some(server) = start_with_fault(&new, fault, &setup.flags(&[PERIODIC])) else {
         return;
     };
     server.signal(Signal::USR2);
@@ -503,7 +516,7 @@ fn a_slow_disk_at_the_stop_brings_no_old_values_back() {
         "STORED\r\nDELETED\r\n",
     );
     stop(server, Signal::TERM);
-    let server = setup.start(&[]);
+    let server = setup.start_periodic(&[]);
     server
         .connect()
         .ask("get k gone\r\n", "VALUE k 0 3\r\nnew\r\nEND\r\n");
@@ -614,7 +627,7 @@ fn a_corrupt_snapshot_is_ignored_with_one_warning() {
 fn a_snapshot_that_cannot_be_read_is_kept() {
     let setup = Setup::new();
     let kept = setup.folder.path().join("snapshot.not-loaded");
-    let server = setup.start(&[]);
+    let server = setup.start_periodic(&[]);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     stop(server, Signal::TERM);
     let whole = std::fs::read(&setup.file).expect("a snapshot");
@@ -622,7 +635,7 @@ fn a_snapshot_that_cannot_be_read_is_kept() {
     let damaged = [&whole[..20], b"?", &whole[21..]].concat();
     for content in [&other_version, &damaged] {
         std::fs::write(&setup.file, content).expect("a snapshot");
-        let server = setup.start(&[]);
+        let server = setup.start_periodic(&[]);
         assert!(
             server.log().contains("snapshot not loaded"),
             "{}",
@@ -631,12 +644,12 @@ fn a_snapshot_that_cannot_be_read_is_kept() {
         // It stays in use until there is a new one.
         kill(server);
         assert_eq!(std::fs::read(&setup.file).expect("a snapshot"), *content);
-        let server = setup.start(&[]);
+        let server = setup.start_periodic(&[]);
         write_snapshot(&server);
         write_snapshot(&server);
         kill(server);
         assert_eq!(std::fs::read(&kept).expect("a snapshot"), *content);
-        let server = setup.start(&[]);
+        let server = setup.start_periodic(&[]);
         assert!(!server.log().contains("not loaded"), "{}", server.log());
     }
     let names = ["snapshot", "snapshot.not-loaded", "snapshot.not-loaded.1"];
@@ -768,11 +781,11 @@ fn a_warm_restart_has_priority_over_the_snapshot() {
     let memory = tempfile::tempdir_in("/dev/shm").expect("memory");
     let memory_file = memory.path().join("memory");
     let flags = ["-e", path_text(&memory_file)];
-    let server = setup.start(&flags);
+    let server = setup.start_periodic(&flags);
     server.connect().ask("set k 0 0 1\r\n1\r\n", "STORED\r\n");
     let cas = server.connect().command("mg k c");
     stop(server, Signal::TERM);
-    let server = setup.start(&flags);
+    let server = setup.start_periodic(&flags);
     assert_eq!(server.connect().command("mg k c"), cas);
     assert!(
         server.log().contains("snapshot not loaded"),
@@ -783,13 +796,13 @@ fn a_warm_restart_has_priority_over_the_snapshot() {
     write_snapshot(&server);
     server.connect().ask("set k 0 0 1\r\n3\r\n", "STORED\r\n");
     kill(server);
-    let server = setup.start(&flags);
+    let server = setup.start_periodic(&flags);
     server
         .connect()
         .ask("get k\r\n", "VALUE k 0 1\r\n2\r\nEND\r\n");
     assert!(server.log().contains("starting with an empty cache"));
     stop(server, Signal::TERM);
-    let server = setup.start(&flags);
+    let server = setup.start_periodic(&flags);
     server
         .connect()
         .ask("get k\r\n", "VALUE k 0 1\r\n2\r\nEND\r\n");
@@ -849,7 +862,11 @@ fn larder_snapshot_waits_until_it_is_written() {
     let server = setup.start(&[]);
     let address = server.address().to_string();
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    let size = |setup: &Setup| std::fs::metadata(&setup.file).expect("a snapshot").len();
+    let size = |setup: &Setup| {
+        std::fs::metadata(setup.requested())
+            .expect("a snapshot")
+            .len()
+    };
     let json = larder_json(&address, &["snapshot"]);
     assert_eq!(
         (&json["items"], &json["bytes"]),

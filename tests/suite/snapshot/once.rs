@@ -1,19 +1,22 @@
-//! `--snapshot-once`: a snapshot bridges one clean restart, and nothing else.
+//! Without an interval, a snapshot is loaded once. `--snapshot-once` adds an age limit.
+
+use std::process::Command;
 
 use rustix::process::Signal;
 
-use super::{Setup, kill, own_stat, start_on_small_disk_with, stop};
-use crate::support::Server;
-use crate::support::cli::larder_fails;
-use crate::support::server::run;
+use super::{PERIODIC, Setup, kill, start_on_small_disk, stop, write_snapshot};
+use crate::support::server::{larderd, remove_test_variables, run};
+use crate::support::third_party::{self, needs};
 use crate::support::values::incompressible;
+use crate::support::{Server, path_text};
+use crate::thread_shortage::refuse;
 
 const ONCE: [&str; 2] = ["--snapshot-once", "1h"];
 
 /// Leaves a snapshot with one item.
 fn setup_with_item() -> Setup {
     let setup = Setup::new();
-    let server = setup.start(&ONCE);
+    let server = setup.start(&[]);
     server.connect().ask("ms k 1\r\nv\r\n", "HD\r\n");
     stop(server, Signal::TERM);
     setup
@@ -27,37 +30,72 @@ fn expect_empty(server: &Server, reason: &str) {
 
 #[test]
 fn items_survive_clean_restarts_but_no_crash() {
-    let setup = setup_with_item();
-    stop(setup.start(&ONCE), Signal::TERM);
-    let server = setup.start(&ONCE);
-    server.connect().ask("md k\r\n", "HD\r\n");
-    kill(server);
-    expect_empty(&setup.start(&ONCE), "the last process crashed");
+    // An interval that is added after the crash finds nothing to return to either.
+    for (flags, next) in [(&[][..], &[][..]), (&ONCE, &ONCE), (&[], &[PERIODIC])] {
+        let setup = setup_with_item();
+        stop(setup.start(flags), Signal::TERM);
+        let server = setup.start(flags);
+        server.connect().ask("md k\r\n", "HD\r\n");
+        kill(server);
+        expect_empty(&setup.start(next), "the last process crashed");
+    }
 }
 
 #[test]
-fn no_snapshot_is_written_before_the_shutdown() {
+fn a_snapshot_that_a_warm_restart_has_skipped_is_used_too() {
     let setup = setup_with_item();
-    let server = setup.start(&ONCE);
-    server.signal(Signal::USR2);
-    larder_fails(
-        &server.address().to_string(),
-        &["snapshot"],
-        1,
-        "--snapshot-once",
-    );
-    assert_eq!(own_stat(&server, "snapshots"), 0);
-    assert_eq!(std::fs::read(&setup.file).expect("a file"), b"");
+    let memory = setup.folder.path().join("memory");
+    let flags = ["-m8", "-e", path_text(&memory)];
+    stop(setup.start(&flags), Signal::TERM);
+    let server = setup.start(&flags);
+    server.connect().ask("md k\r\n", "HD\r\n");
+    kill(server);
+    expect_empty(&setup.start(&flags), "the last process crashed");
+}
 
-    let second = run(
-        &setup.flags(&[&ONCE[..], &["-uroot", "-p-1"]].concat()),
-        &[],
-    );
-    assert!(
-        second.stderr.contains("another process uses this file"),
-        "{}",
-        second.stderr
-    );
+#[test]
+fn a_requested_snapshot_is_loaded_only_after_it_is_copied() {
+    for flags in [&[][..], &ONCE] {
+        let setup = setup_with_item();
+        let server = setup.start(flags);
+        write_snapshot(&server);
+        server.connect().ask("md k\r\n", "HD\r\n");
+        kill(server);
+        let server = setup.start(flags);
+        expect_empty(&server, "the last process crashed");
+        stop(server, Signal::TERM);
+        std::fs::copy(setup.requested(), &setup.file).expect("the requested snapshot");
+        setup.start(flags).connect().ask("mg k\r\n", "HD\r\n");
+    }
+}
+
+/// Runs a start that fails because of a fault that strace injects, and returns its output.
+fn fail_start(setup: &Setup, fault: &str) -> String {
+    let mut command = Command::new("strace");
+    remove_test_variables(&mut command);
+    command.args(["-f", "-qq", "-o", "/dev/null"]);
+    command.args(fault.split(' ')).arg(larderd());
+    command.args(setup.flags(&["-uroot", "-l127.0.0.1", "-p-1", "-t1"]));
+    let (code, output) = third_party::run(&mut command, "");
+    assert_eq!(code, Some(1), "{output}");
+    output
+}
+
+#[test]
+fn a_start_that_fails_after_the_load_keeps_the_items() {
+    needs!("strace");
+    let setup = setup_with_item();
+    let output = fail_start(&setup, "-e inject=/^rename:error=EBUSY");
+    assert!(output.contains("mark the snapshot as used"), "{output}");
+    // The load needs no threads, but the workers do.
+    let output = fail_start(&setup, &refuse("4+"));
+    assert!(output.contains("snapshot written"), "{output}");
+    setup.start(&[]).connect().ask("mg k\r\n", "HD\r\n");
+}
+
+#[test]
+fn an_age_limit_cannot_be_combined_with_an_interval() {
+    let setup = Setup::new();
     let periodic = run(
         &setup.flags(&[&ONCE[..], &["--snapshot-interval=1m"]].concat()),
         &[],
@@ -94,17 +132,17 @@ fn a_snapshot_is_not_loaded_above_its_age() {
 fn a_kill_during_the_snapshot_is_logged() {
     let setup = setup_with_item();
     let whole = std::fs::read(&setup.file).expect("a snapshot");
-    kill(setup.start(&ONCE));
+    kill(setup.start(&[]));
     let unfinished = setup.file.with_extension("new");
     std::fs::write(unfinished, &whole[..whole.len() / 2]).expect("a file");
-    expect_empty(&setup.start(&ONCE), "while it was writing a snapshot");
+    expect_empty(&setup.start(&[]), "while it was writing a snapshot");
     assert_eq!(setup.names(), ["snapshot"]);
 }
 
 #[test]
 fn a_full_disk_leaves_an_empty_snapshot() {
     let setup = Setup::new();
-    let Some(server) = start_on_small_disk_with(&setup, "true", &ONCE) else {
+    let Some(server) = start_on_small_disk(&setup, "true") else {
         return;
     };
     let (_open, disk) = setup.small_disk_of(&server);
@@ -117,19 +155,5 @@ fn a_full_disk_leaves_an_empty_snapshot() {
     let log = stop(server, Signal::TERM);
     assert!(log.contains("No space left"), "{log}");
     std::fs::copy(disk.join("snapshot"), &setup.file).expect("a file");
-    expect_empty(&setup.start(&ONCE), "full disk");
-}
-
-#[test]
-fn a_snapshot_that_does_not_fit_is_not_preserved() {
-    let setup = Setup::new();
-    let server = setup.start(&ONCE);
-    let value = incompressible(500_000);
-    let sets = (0..30).map(|number| format!("ms k{number} 500000\r\n{value}\r\n"));
-    server
-        .connect()
-        .ask_all(sets.map(|set| (set, "HD\r\n".to_owned())));
-    stop(server, Signal::TERM);
-    stop(setup.start(&[&ONCE[..], &["-m8"]].concat()), Signal::TERM);
-    assert_eq!(setup.names(), ["snapshot"]);
+    expect_empty(&setup.start(&[]), "full disk");
 }

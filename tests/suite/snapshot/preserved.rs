@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 
-use super::{Setup, kill, start_on_small_disk, stop, write_snapshot};
+use super::{PERIODIC, Setup, kill, start_on_small_disk_with, stop, write_snapshot};
 use crate::flash::faults::start_traced;
 use crate::support::cli::larder;
 use crate::support::process::wait_until;
@@ -86,10 +86,27 @@ fn the_advice_restores_the_newest_values_also_the_second_time() {
 fn a_snapshot_that_the_operator_has_renamed_keeps_its_name() {
     let setup = Setup::new();
     let snapshot = setup.fill(&[], 1);
-    let server = setup.start(&[LOW_LIMIT]);
+    let server = setup.start_periodic(&[LOW_LIMIT]);
     fs::rename(&setup.file, setup.preserved("")).expect("the snapshot");
     stop(server, Signal::TERM);
     setup.expect_preserved("", &snapshot);
+}
+
+#[test]
+fn a_snapshot_that_does_not_fit_is_preserved_at_once_and_not_loaded_again() {
+    for flags in [&[LOW_LIMIT][..], &[LOW_LIMIT, "--snapshot-once=1h"]] {
+        let setup = Setup::new();
+        let snapshot = setup.fill(&[], 1);
+        let server = setup.start(flags);
+        assert!(server.log().contains(PROMISE), "{}", server.log());
+        kill(server);
+        let server = setup.start(&[HIGH_LIMIT]);
+        assert_eq!(server.connect().stat("curr_items"), 0);
+        stop(server, Signal::TERM);
+        setup.expect_preserved("", &snapshot);
+        fs::rename(setup.preserved(""), &setup.file).expect("the preserved snapshot");
+        expect_items(&setup.start(&[HIGH_LIMIT]), 1);
+    }
 }
 
 #[test]
@@ -99,14 +116,14 @@ fn a_crash_loop_leaves_a_snapshot_under_its_only_name() {
     fs::write(setup.preserved(""), "earlier").expect("a file");
     let snapshot = setup.fill(&[], 1);
     for _ in 0..3 {
-        let server = setup.start(&[LOW_LIMIT]);
+        let server = setup.start_periodic(&[LOW_LIMIT]);
         let log = server.log();
         assert!(log.contains("return to") && !log.contains(PROMISE), "{log}");
         kill(server);
         assert!(fs::read(&setup.file).expect("the snapshot") == snapshot);
         assert_eq!(setup.names(), ["snapshot", "snapshot.not-loaded.1"]);
     }
-    expect_items(&setup.start(&[HIGH_LIMIT]), 1);
+    expect_items(&setup.start_periodic(&[HIGH_LIMIT]), 1);
     assert_eq!(setup.names(), ["snapshot", "snapshot.not-loaded.1"]);
     setup.expect_preserved(".1", b"earlier");
 }
@@ -158,7 +175,7 @@ fn without_hard_links_a_snapshot_is_promised_only_once_it_is_renamed() {
     needs!("strace");
     let setup = Setup::new();
     let snapshot = setup.fill(&[], 1);
-    let flags = setup.flags(&[LOW_LIMIT]);
+    let flags = setup.flags(&[PERIODIC, LOW_LIMIT]);
     let Some(server) = start_traced("-e inject=linkat:error=EPERM", &flags) else {
         return;
     };
@@ -177,7 +194,7 @@ fn an_outdated_snapshot_does_not_return_because_it_is_preserved() {
     // As in a directory that has become read-only, the snapshot cannot be linked, replaced or removed. The first
     // rename is that of the file with the ports.
     let faults = "-e inject=/^rename:error=EACCES:when=2+ -e inject=/^unlink,linkat:error=EACCES";
-    let Some(mut server) = start_traced(faults, &setup.flags(&[LOW_LIMIT])) else {
+    let Some(mut server) = start_traced(faults, &setup.flags(&[PERIODIC, LOW_LIMIT])) else {
         return;
     };
     server.connect().ask("ms 0 1 F2\r\nv\r\n", "HD\r\n");
@@ -199,11 +216,14 @@ fn a_full_disk_at_shutdown_removes_earlier_snapshots_but_not_the_promised_one() 
     let setup = Setup::new();
     let prepare = "head -c 300000 /dev/zero > snapshot.not-loaded; \
         (echo larder snap 999; head -c 600000 /dev/zero) > snapshot";
-    for (value_size, expected) in [
-        (300_000, &["snapshot", "snapshot.not-loaded"][..]),
-        (600_000, &["snapshot.not-loaded"]),
+    let both = &["snapshot", "snapshot.not-loaded"][..];
+    for (flags, value_size, expected) in [
+        (&[PERIODIC][..], 300_000, both),
+        (&[PERIODIC], 600_000, &["snapshot.not-loaded"]),
+        (&[], 300_000, both),
+        (&[], 600_000, both),
     ] {
-        let Some(server) = start_on_small_disk(&setup, prepare) else {
+        let Some(server) = start_on_small_disk_with(&setup, prepare, flags) else {
             return;
         };
         let (_open, disk) = setup.small_disk_of(&server);

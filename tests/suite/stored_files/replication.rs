@@ -36,6 +36,8 @@ pub(super) const MEMORY_FILE: Persistence = ("--memory-file", "memory");
 
 fn start(directory: &Path, (name, ip): (&str, &str), (option, extension): Persistence) -> Server {
     let files = format!("{}/{name}", path_text(directory));
+    // With an interval, a crash would load the stored snapshot again.
+    let interval_s = if option == SNAPSHOT.0 { 3600 } else { 0 };
     Server::start_unready(&[
         "-v",
         "-m4",
@@ -46,6 +48,7 @@ fn start(directory: &Path, (name, ip): (&str, &str), (option, extension): Persis
         &format!("--advertise={name}.example|{ip}|{PORT}"),
         &format!("--cluster-state={files}.nodes"),
         &format!("{option}={files}.{extension}"),
+        &format!("--snapshot-interval={interval_s}"),
     ])
 }
 

@@ -9,15 +9,17 @@
 //! Age alone does not decide which ones stay. Repeated starts with a wrong setting can each preserve a snapshot with
 //! fewer items than the one before, and must not displace the complete one.
 //!
-//! The snapshot remains FILE until the next one replaces it, so a start after a crash can load it. Only then does it
-//! get its new name, and only then does the log say that it is kept.
+//! The snapshot gets its new name before clients are served. With `--snapshot-interval`, it remains FILE until the next
+//! one replaces it, so that a start after a crash can load it. The log says that it is kept only once it has that name.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
+use super::with_suffix;
 use crate::util::atomic_file;
 
 /// Why a later start may load more items from a snapshot than this one.
@@ -46,26 +48,44 @@ pub(super) struct PreservedSnapshots {
     largest: PathBuf,
     /// Why FILE must be preserved. Empty if it need not be.
     causes: Mutex<Vec<Cause>>,
+    /// Whether the newest one is from this start, and must outlast this process even if the disk is full.
+    is_newest_needed: AtomicBool,
 }
 
 impl PreservedSnapshots {
     pub(super) fn beside(current: &Path) -> Self {
-        let with_suffix = |suffix: &str| {
-            let mut name = current.file_name().unwrap_or_default().to_owned();
-            name.push(suffix);
-            current.with_file_name(name)
-        };
         Self {
             current: current.to_owned(),
-            newest: with_suffix(".not-loaded"),
-            first: with_suffix(".not-loaded.1"),
-            largest: with_suffix(".not-loaded.2"),
+            newest: with_suffix(current, ".not-loaded"),
+            first: with_suffix(current, ".not-loaded.1"),
+            largest: with_suffix(current, ".not-loaded.2"),
             causes: Mutex::default(),
+            is_newest_needed: AtomicBool::new(false),
         }
     }
 
-    /// Marks the snapshot that startup has found to be preserved.
+    /// Records why the snapshot that startup has found must be preserved, if it must.
     pub(super) fn add(&self, causes: Vec<Cause>) {
+        *self.causes.lock() = causes;
+    }
+
+    /// Gives FILE its new name, if it must be preserved.
+    pub(super) fn keep_now(&self) -> io::Result<()> {
+        let causes = std::mem::take(&mut *self.causes.lock());
+        if !causes.is_empty() {
+            self.name_current()?;
+            self.is_newest_needed.store(true, Ordering::Relaxed);
+            self.announce("is kept", &causes);
+        }
+        Ok(())
+    }
+
+    /// Leaves FILE to [`Self::before_replacement`], and announces that if it must be preserved.
+    pub(super) fn keep_later(&self) {
+        let causes = self.causes.lock();
+        if causes.is_empty() {
+            return;
+        }
         // An earlier snapshot must give up the name now. After a crash, the advice would otherwise restore that one.
         match self.vacate_newest() {
             Ok(()) => self.announce("will be renamed before it is replaced", &causes),
@@ -74,7 +94,6 @@ impl PreservedSnapshots {
                 self.current.display()
             ),
         }
-        *self.causes.lock() = causes;
     }
 
     /// Must be called before FILE is replaced or removed.
@@ -99,7 +118,10 @@ impl PreservedSnapshots {
 
     /// Removes one preserved snapshot to free disk space, the newest last. Fails if there is none.
     pub(super) fn remove_one(&self) -> io::Result<()> {
-        let paths = [&self.largest, &self.first, &self.newest];
+        let mut paths = vec![&self.largest, &self.first];
+        if !self.is_newest_needed.load(Ordering::Relaxed) {
+            paths.push(&self.newest);
+        }
         let path = paths.into_iter().find(|path| file_size(path).is_some());
         let path = path.ok_or(ErrorKind::NotFound)?;
         atomic_file::remove(path)?;

@@ -124,6 +124,7 @@ fn sessions_of_php_are_back_with_their_node() {
         &[
             "--copies=memc.sess.key.=ketama",
             "--snapshot=FILES.snapshot",
+            "--snapshot-interval=1h",
         ],
     );
     let mut sessions = sessions_on(&cluster, Command::new("php"), &["sessions.php"]);

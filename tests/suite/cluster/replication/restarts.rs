@@ -50,7 +50,10 @@ fn a_rolling_restart_of_nodes_with_several_arenas_loses_no_session() {
 
 #[test]
 fn a_restart_from_an_old_snapshot_undoes_no_write_and_no_deletion() {
-    let mut cluster = Cluster::start(2, &[RULE, "--snapshot=FILES.snapshot"]);
+    let mut cluster = Cluster::start(
+        2,
+        &[RULE, "--snapshot=FILES.snapshot", "--snapshot-interval=1h"],
+    );
     let [unchanged, changed, deleted, added, deleted_in_failover] =
         [0, 100, 200, 300, 400].map(|first| Keys::sessions(first..first + 100));
     for keys in [&unchanged, &changed, &deleted, &deleted_in_failover] {

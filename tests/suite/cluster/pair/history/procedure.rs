@@ -135,7 +135,7 @@ impl Episode<'_> {
     fn restore_snapshot(&mut self) {
         self.larder(Role::Primary, &["snapshot"]);
         let [primary, standby] = Role::BOTH.map(|role| self.pair.expand(role, SNAPSHOT));
-        let snapshot = std::fs::read(&primary).expect("a snapshot");
+        let snapshot = std::fs::read(format!("{primary}.requested")).expect("a snapshot");
         let checkpoint = self.checker.checkpoint();
         self.checker.run_for(STEP_TIME);
 
