@@ -16,9 +16,10 @@ x-node: &node
     - "--memory-limit=256"
     - "--conn-limit=4096"
     - "--pair=cache-1.example,cache-2.example"
-  mem_limit: 432m
-  # Shutdown waits up to 10 minutes for replication to catch up.
-  stop_grace_period: 630s
+    - "--snapshot=/var/lib/larder/snapshot"
+  mem_limit: 448m
+  # Shutdown waits up to 10 minutes for replication to catch up, and then writes the snapshot.
+  stop_grace_period: 660s
   healthcheck:
     test: ["CMD", "busybox", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:9150/readyz"]
     interval: 5s
@@ -35,6 +36,8 @@ services:
       dockerfile: packaging/docker/Dockerfile
     environment:
       LARDER_ADVERTISE: cache-1.example
+    volumes:
+      - primary:/var/lib/larder
     networks:
       default:
         aliases: [cache-1.example]
@@ -45,6 +48,8 @@ services:
     pull_policy: never
     environment:
       LARDER_ADVERTISE: cache-2.example
+    volumes:
+      - standby:/var/lib/larder
     networks:
       default:
         aliases: [cache-2.example]
@@ -64,3 +69,7 @@ services:
     # The image's default signal waits for clients to close their pooled connections.
     stop_signal: SIGTERM
     depends_on: [primary, standby]
+
+volumes:
+  primary:
+  standby:

@@ -24,7 +24,7 @@ compose() {
 }
 
 clean_up() {
-    [ -z "$COMPOSE_FILE" ] || compose down --timeout 0
+    [ -z "$COMPOSE_FILE" ] || compose down --volumes --timeout 0
     COMPOSE_FILE=
 }
 
@@ -128,9 +128,8 @@ compose_pair() {
     await serving_node_has pair_role primary
     assert_sessions second 'after the failback'
 
-    # The upgrade procedure. The image is the same, so Compose must be told to replace the containers.
-    up --no-deps --force-recreate standby
-    up --no-deps --force-recreate primary
+    # An upgrade. The image is the same, so Compose must be told to replace the containers.
+    up --no-deps --force-recreate primary standby
     await serving_node_has pair_role primary
     assert_sessions second 'after the upgrade'
 }
