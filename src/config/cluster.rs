@@ -1,7 +1,7 @@
 //! Cluster settings: the source of the node list, etcd, DNS and replication.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::defaults::with_defaults;
 use crate::cluster::Pair;
@@ -133,6 +133,19 @@ impl ClusterConfig {
         self.replication_option().is_some()
     }
 
+    /// Whether only this process has the node list, so that a restart loses it.
+    pub(crate) fn has_volatile_list(&self) -> bool {
+        self.source() == ClusterSource::None && self.state_file.is_none() && self.pair.is_none()
+    }
+
+    /// Keeps a list that a restart would lose in `directory`. A line in the packaged configuration could not do that:
+    /// an upgrade leaves an edited file alone, and a copy for another instance would name the same state file.
+    pub(super) fn default_state_file(&mut self, directory: &Path) {
+        if self.has_volatile_list() {
+            self.state_file = Some(directory.join("cluster"));
+        }
+    }
+
     /// Rejects the options of a sharded cluster on a member of a pair.
     fn check_pair(&self) -> Result<(), String> {
         const NO_LIST: &str = "a pair has no node list";
@@ -260,6 +273,25 @@ mod tests {
         }
         let error = load_with("--pair a,b --copies-unhashed-prefix p", &[]).unwrap_err();
         assert!(error.ends_with("needs --copies"), "{error}");
+    }
+
+    #[test]
+    fn a_service_keeps_a_list_without_a_source_in_its_state_directory() {
+        let service = [("STATE_DIRECTORY", "/a:/b"), ("NOTIFY_SOCKET", "/n")];
+        for (arguments, environment, expected) in [
+            ("-v", &service[..], Some("/a/cluster")),
+            ("--cluster-state /s", &service, Some("/s")),
+            ("--pair a,b", &service, None),
+            ("--cluster-etcd http://etcd:2379", &service, None),
+            ("-v", &service[..1], None),
+        ] {
+            let cluster = load_with(arguments, environment).unwrap().config.cluster;
+            assert_eq!(
+                cluster.state_file,
+                expected.map(PathBuf::from),
+                "{arguments}"
+            );
+        }
     }
 
     #[test]

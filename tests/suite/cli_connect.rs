@@ -298,7 +298,7 @@ fn the_certificate_of_a_node_may_have_its_listed_name_or_its_address() {
     let ca = text(authority.path("ca", "pem"));
     let start = |host| {
         authority.sign_for_hosts("server", &[host]);
-        Server::start(&["-Z", "-o", &authority.words()])
+        Server::start_node(&["-Z", "-o", &authority.words()])
     };
     let [first, named, wrong] = ["127.0.0.1", "two.test", "else.test"].map(start);
     let run = |words: &[&str]| {
@@ -418,7 +418,7 @@ fn several_servers_are_queried_in_order() {
 #[test]
 fn cluster_nodes_are_discovered() {
     needs!("memcached");
-    let servers = [(); 2].map(|()| Server::start(&[]));
+    let servers = [(); 2].map(|()| Server::start_node(&[]));
     let [one, two] = [0, 1].map(|index: usize| servers[index].address());
     let node = format!("127.0.0.1|127.0.0.1|{}", two.port());
     larder_ok(&one.to_string(), &["cluster", "join", &node]);

@@ -36,7 +36,7 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
     let mut failed = Vec::new();
     let examples = examples(&larder::client::command());
     assert!(examples.len() >= larder::client::command().get_subcommands().count());
-    let nodes = ["11298", "11299"].map(|port| (port, Server::start(&[])));
+    let nodes = ["11298", "11299"].map(|port| (port, Server::start_node(&[])));
     let store_items = || {
         let sets = "set greeting 0 0 5\r\nhello\r\nset visits 0 0 1\r\n7\r\n";
         server.connect().ask(sets, "STORED\r\n".repeat(2));
@@ -80,7 +80,7 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
 #[test]
 fn examples_of_the_help_work() {
     larder_test_support::long_running!();
-    let failed = run_examples(&Server::start(&["--snapshot", "FOLDER/snapshot"]));
+    let failed = run_examples(&Server::start_node(&["--snapshot", "FOLDER/snapshot"]));
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
@@ -566,7 +566,7 @@ fn cluster_dev_runs_until_it_is_stopped() {
 #[test]
 fn cluster_join_and_leave_update_every_node() {
     larder_test_support::long_running!();
-    let servers = [(); 3].map(|()| Server::start(&[]));
+    let servers = [(); 3].map(|()| Server::start_node(&[]));
     let [one, two, three] = [0, 1, 2].map(|index: usize| servers[index].address());
     let node = |address: std::net::SocketAddr| format!("127.0.0.1|127.0.0.1|{}", address.port());
     let run =
@@ -629,7 +629,7 @@ fn cluster_join_needs_admin_permission() {
     let users = "ann:secret\nuser ann +@all\nbob:secret\nuser bob +@read +@write\n";
     std::fs::write(path("users"), users).expect("a file");
     std::fs::write(path("password"), "secret\n").expect("a file");
-    let servers = [(); 2].map(|()| Server::start(&["-Y", &path("users")]));
+    let servers = [(); 2].map(|()| Server::start_node(&["-Y", &path("users")]));
     let [one, two] = [0, 1].map(|index: usize| servers[index].address());
     let node = format!("127.0.0.1|127.0.0.1|{}", two.port());
     let password = path("password");

@@ -216,7 +216,7 @@ impl Source {
     }
 
     fn full(values: Values, flags: &[&str]) -> Self {
-        let server = Server::start(flags);
+        let server = Server::start_node(flags);
         let written = fill(&server, values);
         Self {
             server,
@@ -236,7 +236,7 @@ impl Source {
 
     /// Returns the new node and the summary of `larder cluster replace`.
     fn replace(&self, flags: &[&str]) -> (Server, Value) {
-        let target = Server::start(flags);
+        let target = Server::start_node(flags);
         let old = address(&self.server);
         let new = format!("127.0.0.1|127.0.0.1|{}", target.address().port());
         let quick = ["--placement", "ketama", "--refresh", "0.1"];

@@ -128,8 +128,9 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "cluster-state",
         help: "File that stores the node list and its version. After a restart the list is \
-               available immediately, even if its source does not respond. Without this file, a list from \
-               `larder cluster join` is lost in a restart.",
+               available immediately, even if its source does not respond. Without another source, \
+               `larder cluster join` needs this file. Under systemd, it then defaults to `cluster` in the unit's \
+               StateDirectory=, such as /var/lib/larder/cluster.",
         ..text!("FILE", cluster.state_file)
     },
     Setting {

@@ -38,6 +38,7 @@ pub(crate) struct ClusterReport {
     view: Arc<ConfigView>,
     pub(crate) source: &'static str,
     pub(crate) source_error: Option<Arc<String>>,
+    is_volatile: bool,
     refusal: Option<Refusal>,
     refused_writes: Option<u64>,
     pub(crate) version: u32,
@@ -89,6 +90,7 @@ impl ClusterReport {
         Self {
             source: endpoint.source(),
             source_error: endpoint.trouble(),
+            is_volatile: shared.settings.at_startup().cluster.has_volatile_list(),
             refusal: shared.refusal(),
             refused_writes: shared.premature_count(),
             version: view.version(),
@@ -133,6 +135,7 @@ impl ClusterReport {
             config_bytes: self.view.cluster().bytes.len() as u64,
             source: self.source.to_owned(),
             source_error: self.source_error.as_deref().cloned(),
+            volatile_list: self.is_volatile.then_some(1),
             refusal: self.refusal,
             refused_writes: self.refused_writes,
             node_count: self.view.nodes().len() as u64,

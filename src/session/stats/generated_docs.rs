@@ -216,6 +216,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "error from the source; the last known list is served meanwhile",
             ),
             (
+                "volatile_list",
+                "1 if a restart would lose the node list, because it has neither a source nor `--cluster-state`; otherwise absent",
+            ),
+            (
                 "refusal",
                 "why this node [resets the connections of clients](failover.md#nodes-that-refuse-clients): `fenced`, `denied` or `awaits-primary`; absent while it serves",
             ),

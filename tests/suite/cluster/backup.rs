@@ -84,7 +84,7 @@ fn items_that_are_deleted_during_a_dump_are_counted() {
 fn items_that_move_during_a_dump_are_in_it_once() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let mut keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 4000);
     keys.sort();
     // The dump has listed the keys of the first node only.

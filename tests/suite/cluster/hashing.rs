@@ -99,7 +99,7 @@ fn while_php_reads(servers: &[Server], run: impl FnOnce()) {
 fn a_prefix_that_clients_do_not_hash_is_found_from_their_requests() {
     larder_test_support::long_running!();
     let servers = cluster(3);
-    let new = Server::start(&[]);
+    let new = Server::start_node(&[]);
     let first = name(&servers[0]);
     fill(&servers);
     while_php_reads(&servers, || {
@@ -139,7 +139,7 @@ fn an_option_names_a_prefix_that_clients_do_not_hash() {
     assert!(output.status.success(), "{output:?}");
     assert_eq!(found(&servers), KEY_COUNT);
 
-    servers.push(Server::start(&[]));
+    servers.push(Server::start_node(&[]));
     let join = ["cluster", "join", &node(&servers[3]), "--refresh", "0.1"];
     let moved = larder_json(&first, &[&join, &OPTIONS[..]].concat());
     assert!(moved["moved"]["removed"].as_u64() > Some(500), "{moved}");
@@ -150,7 +150,7 @@ fn an_option_names_a_prefix_that_clients_do_not_hash() {
 fn a_placement_that_requests_contradict_is_refused() {
     larder_test_support::long_running!();
     let servers = cluster(3);
-    let new = Server::start(&[]);
+    let new = Server::start_node(&[]);
     let first = name(&servers[0]);
     fill(&servers);
     while_php_reads(&servers, || {

@@ -35,14 +35,14 @@ fn pymemcache(servers: &[Server]) -> Sessions {
 #[test]
 fn a_node_file_can_have_host_and_port() {
     let file = text_file("cache-1.example:11211\n10.0.0.2:11212\n");
-    let server = Server::start(&["--cluster-file", path_text(file.path())]);
+    let server = Server::start_node(&["--cluster-file", path_text(file.path())]);
     let expected = ["10.0.0.2|10.0.0.2|11212", "cache-1.example||11211"];
     assert_eq!(entries(&server), expected);
 }
 
 #[test]
 fn join_accepts_host_and_port_and_lists_no_server_twice() {
-    let [first, second] = [(); 2].map(|()| Server::start(&[]));
+    let [first, second] = [(); 2].map(|()| Server::start_node(&[]));
     for address in [by_name(&second), name(&second), by_name(&first)] {
         larder_ok(&name(&first), &["cluster", "join", &address]);
     }
@@ -56,7 +56,7 @@ fn join_accepts_host_and_port_and_lists_no_server_twice() {
 #[test]
 fn pymemcache_with_host_names_is_detected_and_keeps_its_items() {
     needs!("Python clients");
-    let servers = [(); 3].map(|()| Server::start(&["--advertise", "localhost"]));
+    let servers = [(); 3].map(|()| Server::start_node(&["--advertise", "localhost"]));
     let first = name(&servers[0]);
     let entry = |server: &Server| format!("localhost|127.0.0.1|{}", server.address().port());
     larder_ok(&first, &["cluster", "join", &entry(&servers[1])]);

@@ -11,11 +11,11 @@ use serde_json::Value;
 
 use super::application::Application;
 use super::sampling::{sampled_fails, sampled_json};
-use crate::support::cli::{command, larder_json, larder_ok};
+use crate::support::cli::{command, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
 use crate::support::scale::everyday_or;
-use crate::support::server::free_port;
+use crate::support::server::{NODE_STATE, free_port};
 use crate::support::{Client, Server};
 
 fn key_count() -> usize {
@@ -46,7 +46,13 @@ pub(super) fn connect(servers: &[Server]) {
 
 /// With [`free_port`], no other test gets the port while this server is down.
 pub(super) fn start_on(port: u16) -> Server {
-    Server::start_bare(&["-l127.0.0.1", &format!("-p{port}"), "-U0", "-m64"])
+    Server::start_bare(&[
+        "-l127.0.0.1",
+        &format!("-p{port}"),
+        "-U0",
+        "-m64",
+        NODE_STATE,
+    ])
 }
 
 /// Servers with one list.
@@ -186,10 +192,20 @@ pub(super) fn check(application: &mut Application, result: &Value) {
 }
 
 #[test]
+fn a_node_that_would_forget_the_list_cannot_join() {
+    let [lasting, volatile] = [Server::start_node(&[]), Server::start(&[])];
+    for (first, second) in [(&lasting, &volatile), (&volatile, &lasting)] {
+        let words = ["cluster", "join", &node(second), "--no-move"];
+        let cause = format!("{} would lose the node list", name(&volatile));
+        larder_fails(&name(first), &words, 2, &cause);
+    }
+}
+
+#[test]
 fn clients_with_a_ring_notice_no_node_change() {
     larder_test_support::long_running!();
     let servers = cluster(3);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let first = &servers[0];
     let mut application = Application::new(Rules::MemcachedProxy, first.address(), key_count());
     application = change(application, &name(first), &["join", &node(&new)]);
@@ -200,7 +216,7 @@ fn clients_with_a_ring_notice_no_node_change() {
 fn clients_by_list_order_notice_no_node_change() {
     larder_test_support::long_running!();
     let servers = cluster(3);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let first = &servers[0];
     let mut application = Application::new(Rules::Gomemcache, first.address(), key_count());
     application = change(application, &name(first), &["leave", &name(&servers[1])]);
@@ -211,7 +227,7 @@ fn clients_by_list_order_notice_no_node_change() {
 fn pymemcache_notices_no_replaced_node() {
     larder_test_support::long_running!();
     let servers = cluster(3);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
     let replace = ["replace", &name(&servers[2]), &node(&new)];
     change(application, &name(&servers[0]), &replace);
@@ -295,7 +311,7 @@ impl WritePacer {
 fn a_change_ends_while_clients_write_all_items_all_the_time() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let rules = Rules::Pymemcache;
     let application = Application::new(rules, servers[0].address(), WritePacer::KEY_COUNT);
     let mut pacer = WritePacer::new(rules, [&servers[0], &servers[1]], &new);
@@ -309,7 +325,7 @@ fn a_change_ends_while_clients_write_all_items_all_the_time() {
 fn clients_with_an_old_list_prevent_the_next_change_until_they_are_restarted() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let first = name(&servers[0]);
     let mut application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
     application.keep_some_lists();
@@ -386,7 +402,10 @@ fn a_nearly_full_node_gets_only_items_that_are_used_more_than_its_own() {
     let rules = Rules::Ketama;
     // Compressible values would all fit.
     let mut random = SeededRandom::from_seed(1);
-    let servers = [Server::start(&["-m", "64"]), Server::start(&["-m", "4"])];
+    let servers = [
+        Server::start_node(&["-m", "64"]),
+        Server::start_node(&["-m", "4"]),
+    ];
     connect(&servers);
     let both = [&servers[0], &servers[1]];
     // 4 MB in all, for 3.7.
@@ -414,7 +433,7 @@ fn a_nearly_full_node_gets_only_items_that_are_used_more_than_its_own() {
 #[test]
 fn clients_with_the_old_and_the_new_list_see_the_changes_of_each_other() {
     let servers = cluster(1);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let both = [&servers[0], &new];
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
     let moving = keys
@@ -454,7 +473,7 @@ pub(super) fn start_join(old: &Server, new: &Server, more: &[&str]) -> RunningCh
 fn flushed_items_do_not_return_with_a_copy() {
     larder_test_support::long_running!();
     let servers = cluster(1);
-    let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
+    let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], "key", 3000);
     let change = start_join(old, &new, &["--refresh", "4"]);
     await_items(&new);
@@ -469,7 +488,7 @@ fn flushed_items_do_not_return_with_a_copy() {
 fn items_of_a_flushed_prefix_do_not_return_with_a_copy() {
     larder_test_support::long_running!();
     let servers = cluster(1);
-    let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
+    let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
     let flushed = fill(Rules::Ketama, &[old], "flushed:", 1500);
     let kept = fill(Rules::Ketama, &[old], "kept:", 1500);
     let change = start_join(old, &new, &["--refresh", "4"]);
@@ -517,7 +536,7 @@ fn value(client: &mut Client, key: &str) -> Option<String> {
 fn changes_that_the_log_has_dropped_are_copied() {
     larder_test_support::long_running!();
     let servers = cluster(1);
-    let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
+    let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], &long_prefix("key"), 3000);
     let change = start_join(old, &new, &["--refresh", "0.1"]);
     await_items(&new);
@@ -547,7 +566,7 @@ fn changes_that_the_log_has_dropped_are_copied() {
 fn changes_that_the_log_of_the_new_node_has_dropped_are_not_undone() {
     larder_test_support::long_running!();
     let servers = cluster(1);
-    let (old, new) = (&servers[0], Server::start(&["-m", "64"]));
+    let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], &long_prefix("key"), 3000);
     let both = [old, &new];
     let moving = keys

@@ -17,7 +17,7 @@ const KEY_COUNT: usize = 4000;
 #[track_caller]
 fn repeat_after_a_copy_is_interrupted_by(signal: Signal) {
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let application = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT);
     let running = application.start();
     let join = ["join", &node(&new), "--placement", "pymemcache"];
@@ -48,7 +48,7 @@ fn a_change_that_was_killed_can_be_repeated() {
 #[track_caller]
 fn finish_after_the_publication(leaves: bool) {
     let servers = cluster(3);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let (first, new_node, last) = (&servers[0], node(&new), name(&servers[2]));
     let application = Application::new(Rules::Pymemcache, first.address(), KEY_COUNT);
     let running = application.start();
@@ -95,7 +95,7 @@ fn a_published_leave_is_finished_by_the_same_command() {
 fn a_second_change_at_the_same_time_is_refused() {
     larder_test_support::long_running!();
     let servers = cluster(1);
-    let new = [(); 2].map(|()| Server::start(&["-m", "64"]));
+    let new = [(); 2].map(|()| Server::start_node(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 3000);
     // This takes about 20 seconds, so that it still runs when a busy machine has started the second command.
     let first = ["join", &node(&new[0]), "--placement", "ketama"];

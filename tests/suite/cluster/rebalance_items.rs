@@ -30,12 +30,12 @@ fn store(client: &mut Client, line: &str, value: &str) {
 
 #[test]
 fn moved_items_keep_key_flags_expiry_stale_mark_and_value() {
-    let old = Server::start(&[
+    let old = Server::start_node(&[
         "-m64",
         "-I8m",
         "-oext_page_size=16,ext_item_age=1,ext_path=FOLDER/flash:64m",
     ]);
-    let new = Server::start(&["-m64", "-I8m"]);
+    let new = Server::start_node(&["-m64", "-I8m"]);
     let mut client = old.connect();
     let large = "large".repeat(1_000_000);
     store(&mut client, "AP8gCg== 6 b F7 T5000", "binary");
@@ -79,7 +79,7 @@ fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
         ("-W", 1, "watch commands not allowed"),
         ("-I512k", 6, "smaller item size limit (-I)"),
     ] {
-        let new = Server::start(&[flag]);
+        let new = Server::start_node(&[flag]);
         let node = node(&new);
         let join = [&["cluster", "join", &node], &QUICK[..]].concat();
         larder_fails(&name(&servers[0]), &join, code, reason);
@@ -95,7 +95,7 @@ fn users_with_a_prefix_or_a_rate_limit_cannot_move_items() {
     larder_test_support::long_running!();
     let users = "root:pw\npart:pw\nuser part +@all ~key:*\nslow:pw\nuser slow +@all rate=300\n";
     let users = text_file(users);
-    let servers = [(); 2].map(|()| Server::start(&["-S", "-Y", path_text(users.path())]));
+    let servers = [(); 2].map(|()| Server::start_node(&["-S", "-Y", path_text(users.path())]));
     let run = |user: &str, words: &[&str]| {
         let login = [("LARDER_USER", user), ("LARDER_PASSWORD", "pw")];
         let output = larder_with(&name(&servers[0]), words, b"", &login);
@@ -131,7 +131,7 @@ fn users_with_a_prefix_or_a_rate_limit_cannot_move_items() {
 #[test]
 fn items_move_over_tls() {
     let authority = Authority::new();
-    let servers = [(); 2].map(|()| Server::start(&["-Z", "-o", &authority.words()]));
+    let servers = [(); 2].map(|()| Server::start_node(&["-Z", "-o", &authority.words()]));
     let ca = authority.path("ca", "pem");
     let run = |server: &Server, words: &[&str]| {
         let output = larder_with(
@@ -153,7 +153,7 @@ fn items_move_over_tls() {
 #[test]
 fn clean_deletes_the_copies_that_a_join_without_moving_has_left() {
     larder_test_support::long_running!();
-    let servers = [(); 3].map(|()| Server::start(&["-m", "64"]));
+    let servers = [(); 3].map(|()| Server::start_node(&["-m", "64"]));
     connect(&servers[..2]);
     let first = name(&servers[0]);
     let mut application = Application::new(Rules::Pymemcache, servers[0].address(), 4000);

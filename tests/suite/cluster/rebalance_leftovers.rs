@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 use super::rebalance::{RunningChange, await_nodes, cluster, count, fill, name, node, owner};
 use crate::support::cli::larder;
 use crate::support::process::wait_until;
-use crate::support::server::free_port;
+use crate::support::server::{NODE_STATE, free_port};
 use crate::support::{Server, text_file};
 
 /// With this scheme, a join also migrates keys between the listed nodes.
@@ -169,7 +169,7 @@ fn a_failed_join_says_that_replication_is_paused() {
 fn only_a_migrating_join_of_an_empty_cluster_deletes_the_items_of_the_new_node() {
     larder_test_support::long_running!();
     for (option, kept) in [(NAMED[1], 0), ("--no-move", 50), ("--dry-run", 50)] {
-        let [old, new] = [(); 2].map(|()| Server::start(&[]));
+        let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
         let keys = fill(RULES, &[&new], "key", 50);
         expect(&old, &["join", &node(&new), option], 0, "");
         assert_eq!(count(&new, &keys), kept, "{option}");
@@ -180,14 +180,14 @@ fn only_a_migrating_join_of_an_empty_cluster_deletes_the_items_of_the_new_node()
 fn a_join_on_an_empty_node_keeps_the_items_of_a_running_cluster() {
     let servers = cluster(2);
     let keys = fill(RULES, &[&servers[0]], "key", 50);
-    let empty = Server::start(&[]);
+    let empty = Server::start_node(&[]);
     expect(&empty, &["join", &node(&servers[0]), NAMED[1]], 0, "");
     assert_eq!(count(&servers[0], &keys), keys.len());
 }
 
 #[test]
 fn the_only_node_with_items_keeps_them_under_a_new_address() {
-    let [first, moved] = [(); 2].map(|()| Server::start(&[]));
+    let [first, moved] = [(); 2].map(|()| Server::start_node(&[]));
     let before = format!(
         "127.0.0.1|{}|{}",
         super::fresh_address(),
@@ -212,7 +212,7 @@ fn an_unreachable_node_is_not_taken_for_empty() {
 #[test]
 fn a_new_node_that_refuses_connections_is_not_listed_without_its_items() {
     larder_test_support::long_running!();
-    let old = Server::start(&[]);
+    let old = Server::start_node(&[]);
     fill(RULES, &[&old], "key", 50);
     expect(&old, &["join", &entry(free_port())], 1, "start it first");
     await_nodes(&old, 1);
@@ -224,7 +224,12 @@ fn a_listed_server_keeps_its_items_if_it_joins_under_a_second_address() {
     let port = free_port();
     let ip = super::fresh_address();
     let listen = format!("-l127.0.0.1:{port},{ip}:{port}");
-    let server = Server::start_bare(&[&listen, "-U0", &format!("--advertise={}", entry(port))]);
+    let server = Server::start_bare(&[
+        &listen,
+        "-U0",
+        NODE_STATE,
+        &format!("--advertise={}", entry(port)),
+    ]);
     let keys = fill(RULES, &[&server], "key", 50);
     let join = [
         "join",
@@ -242,7 +247,7 @@ fn a_listed_server_keeps_its_items_if_it_joins_under_a_second_address() {
 fn a_node_keeps_its_items_if_it_may_be_an_unreachable_one() {
     let mut servers = cluster(2);
     let gone = name(&servers.remove(1));
-    let moved = Server::start(&[]);
+    let moved = Server::start_node(&[]);
     let keys = fill(RULES, &[&moved], "key", 50);
     expect(
         &servers[0],
@@ -263,7 +268,7 @@ fn a_join_between_a_declared_list_and_a_single_server_deletes_nothing() {
         let file = text_file(&list(1, &[port]));
         let source = format!("--cluster-file={}", file.path().display());
         let declared = Server::start_bare(&[&format!("-l127.0.0.1:{port}"), &source]);
-        let servers = [declared, Server::start(&[])];
+        let servers = [declared, Server::start_node(&[])];
         let keys = fill(RULES, &[&servers[full]], "key", 50);
         expect(
             &servers[empty],

@@ -56,7 +56,7 @@ fn expect_late_clients(output: &Output, server: &Server) {
 fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&[]);
+    let new = Server::start_node(&[]);
     let all = [&servers[0], &servers[1], &new];
     let keys = fill(RULES, &all[..2], "key", 100);
     let join = ["cluster", "join", &node(&new), "--refresh=0.1"];
@@ -70,7 +70,7 @@ fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
 fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&[]);
+    let new = Server::start_node(&[]);
     let all = [&servers[0], &servers[1], &new];
     let keys = fill(RULES, &all[..2], "key", 30);
     let first = name(all[0]);
@@ -101,7 +101,7 @@ fn a_rebalance_warns_if_it_keeps_keys_for_schemes_that_disagree() {
     larder_test_support::long_running!();
     let servers = cluster(2);
     fill(RULES, &[&servers[0], &servers[1]], "key", 30);
-    let new = Server::start(&[]);
+    let new = Server::start_node(&[]);
     let warns = |words: &[&str]| {
         let join = ["cluster", "join", &node(&new)];
         let output = larder(
@@ -161,7 +161,7 @@ fn unrecorded_orphans_are_not_migrated_for_all_hashing_schemes() {
     larder_test_support::long_running!();
     for (count, is_rewritten) in [(20, true), (150, false)] {
         let servers = cluster(2);
-        let new = Server::start(&[]);
+        let new = Server::start_node(&[]);
         fill(RULES, &[&servers[0]], "key", count);
         if is_rewritten {
             fill(RULES, &[&servers[0], &servers[1]], "key", count);
@@ -179,7 +179,7 @@ fn unrecorded_orphans_are_not_migrated_for_all_hashing_schemes() {
 #[test]
 fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
     larder_test_support::long_running!();
-    let servers = [(); 3].map(|()| Server::start(&[]));
+    let servers = [(); 3].map(|()| Server::start_node(&[]));
     let all = servers.each_ref();
     fill(RULES, &all[..2], "key", 300);
     connect(&servers);
@@ -194,8 +194,8 @@ fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
 fn a_join_for_all_hashing_schemes_stops_if_the_items_do_not_fit() {
     larder_test_support::long_running!();
     // The keys of a single node fit every scheme.
-    let old = Server::start(&["-m", "64"]);
-    let new = Server::start(&["-m", "4"]);
+    let old = Server::start_node(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "4"]);
     let mut random = SeededRandom::from_seed(1);
     let keys = fill_with(RULES, &[&old], "key", 5000, |size| random.text(size));
     let join = ["cluster", "join", &node(&new), "--refresh=0.1"];
@@ -208,7 +208,7 @@ fn a_join_for_all_hashing_schemes_stops_if_the_items_do_not_fit() {
 #[test]
 fn a_quiet_cluster_can_be_cleaned_after_a_change_without_migration() {
     larder_test_support::long_running!();
-    let servers = [(); 3].map(|()| Server::start(&[]));
+    let servers = [(); 3].map(|()| Server::start_node(&[]));
     connect(&servers[..2]);
     let all = servers.each_ref();
     let keys = fill(RULES, &all[..2], "key", 300);
@@ -252,7 +252,7 @@ fn leave_fails_until_clients_have_left_the_node_but_ignores_monitoring() {
 
 #[test]
 fn join_fails_and_keeps_the_items_of_clients_with_the_old_list() {
-    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    let (old, new) = (Server::start_node(&[]), Server::start_node(&[]));
     let keys = fill(RULES, &[&old], "key", 20);
     let requests = [(&old, format!("get {}", keys.join(" ")))];
     let output = run_with_requests(&old, &["join", &node(&new)], &requests);

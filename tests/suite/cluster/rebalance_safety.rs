@@ -98,7 +98,7 @@ fn sessions_locks_and_counters_are_the_same_for_clients_with_the_old_and_the_new
     larder_test_support::long_running!();
     const ROUNDS: usize = 6;
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let (first, second) = (&servers[0], &servers[1]);
     let all = [first, second, &new];
     let mut clients = [ListClient::new(&[first, second]), ListClient::new(&all)];
@@ -181,9 +181,9 @@ impl LastingServer {
 fn changes_reach_all_clients_while_another_node_restarts() {
     larder_test_support::long_running!();
     let lasting = LastingServer::new();
-    let mut servers = vec![lasting.start(), Server::start(&["-m", "64"])];
+    let mut servers = vec![lasting.start(), Server::start_node(&["-m", "64"])];
     connect(&servers);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let (old, all) = ([&servers[0], &servers[1]], [&servers[0], &servers[1], &new]);
     fill(Rules::Ketama, &old, "key", 300);
     let mut keys = keys_on(&new, &all, "session", 100);
@@ -259,7 +259,7 @@ fn without_requests_old_copies_prevent_the_next_change_also_after_a_restart() {
 fn without_requests_no_value_is_old_after_changes_with_named_clients() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let old = [&servers[0], &servers[1]];
     let all = [old[0], old[1], &new];
     let keys = fill(Rules::Ketama, &old, "key", 300);
@@ -279,7 +279,7 @@ fn without_requests_no_value_is_old_after_changes_with_named_clients() {
 fn a_suspended_change_ends_if_another_operator_has_changed_the_nodes() {
     larder_test_support::long_running!();
     let servers = cluster(1);
-    let new = [(); 2].map(|()| Server::start(&["-m", "64"]));
+    let new = [(); 2].map(|()| Server::start_node(&["-m", "64"]));
     let first = &servers[0];
     let keys = fill(Rules::Ketama, &[first], "key", 3000);
     let words = [
@@ -320,7 +320,7 @@ fn a_suspended_change_ends_if_another_operator_has_changed_the_nodes() {
 fn a_join_that_is_finished_later_keeps_what_clients_have_written_meanwhile() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let all = [&servers[0], &servers[1], &new];
     let keys = fill(Rules::Ketama, &all[..2], "key", 2000);
     let join = ["join", &node(&new), "--placement", "ketama"];
@@ -346,7 +346,7 @@ fn a_join_that_is_finished_later_keeps_what_clients_have_written_meanwhile() {
 fn moved_items_keep_their_time_to_live_if_the_clocks_differ() {
     const DAY_S: u64 = 24 * 60 * 60;
     let servers = cluster(1);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let both = [&servers[0], &new];
     // Both are ahead of the operator's computer.
     let (mut old_client, mut new_client) = (servers[0].connect(), new.connect());
@@ -374,7 +374,7 @@ fn moved_items_keep_their_time_to_live_if_the_clocks_differ() {
 fn a_wrong_placement_is_refused_while_clients_are_active() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let application = Application::new(Rules::Pymemcache, servers[0].address(), 2000);
     let running = application.start();
     let join = ["cluster", "join", &node(&new), "--placement", "ketama"];
@@ -390,11 +390,11 @@ fn a_wrong_placement_is_refused_while_clients_are_active() {
 #[test]
 fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
     larder_test_support::long_running!();
-    let servers = [(); 3].map(|()| Server::start(&["-m", "64"]));
+    let servers = [(); 3].map(|()| Server::start_node(&["-m", "64"]));
     connect(&servers);
     let all = servers.each_ref();
     let keys = fill(Rules::Ketama, &all, "key", 1000);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let first = name(&servers[0]);
     let join = [
         "cluster",
@@ -426,7 +426,7 @@ fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
 fn cas_numbers_of_moved_items_are_exact_in_a_double() {
     larder_test_support::long_running!();
     let servers = cluster(1);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 500);
     let result = join(&servers[0], &new);
     let mut client = ListClient::new(&[&servers[0], &new]);
@@ -446,7 +446,7 @@ fn cas_numbers_of_moved_items_are_exact_in_a_double() {
 fn named_clients_end_the_refusal_because_of_old_copies() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let old = [&servers[0], &servers[1]];
     let keys = fill(Rules::Ketama, &old, "key", 300);
     let (first, node, last) = (name(old[0]), node(&new), name(&new));
@@ -461,7 +461,7 @@ fn named_clients_end_the_refusal_because_of_old_copies() {
 #[test]
 fn items_with_long_binary_keys_stay_and_are_named() {
     let servers = cluster(1);
-    let new = Server::start(&["-m", "64"]);
+    let new = Server::start_node(&["-m", "64"]);
     let both = [&servers[0], &new];
     let mut client = servers[0].connect();
     // The longest key that fits a request as base64 has 186 bytes.

@@ -13,7 +13,7 @@ use super::{Application, GUIDE_ENDPOINT, KEY_COUNT, Library, Member, guide_block
 use crate::cluster::fresh_address;
 use crate::support::cli::larder_ok;
 use crate::support::process::{Running, wait_until};
-use crate::support::server::free_port;
+use crate::support::server::{NODE_STATE, free_port};
 use crate::support::third_party::{in_path, needs, root};
 use crate::support::{Client, Server, path_text};
 
@@ -109,7 +109,7 @@ impl Endpoint {
 fn start_node() -> Member {
     let address = SocketAddr::from((fresh_address(), free_port()));
     let (listen, port) = (address.ip().to_string(), address.port().to_string());
-    let flags = ["-l", &listen, "-p", &port, "-m8", "-t1"];
+    let flags = ["-l", &listen, "-p", &port, "-m8", "-t1", NODE_STATE];
     Member {
         server: Server::start_bare(&flags),
         address,

@@ -54,7 +54,7 @@ pub(super) fn replace(old: &Server, new: &Server) {
 }
 
 fn start_with_sessions(flags: &[&str]) -> Server {
-    let server = Server::start(flags);
+    let server = Server::start_node(flags);
     let mut client = server.connect();
     fill(&mut client);
     pass_time(&mut client);
@@ -85,7 +85,7 @@ fn recency_survives_a_warm_restart() {
 #[test]
 fn recency_survives_rebalancing() {
     larder_test_support::long_running!();
-    let new = Server::start(&FLAGS);
+    let new = Server::start_node(&FLAGS);
     replace(&start_with_sessions(&FLAGS), &new);
     assert_sessions_outlast_writes(&mut new.connect());
 }

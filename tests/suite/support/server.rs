@@ -24,6 +24,9 @@ use super::supervisor::send_files;
 use super::third_party::in_path;
 use super::{Authority, Client, Supervisor};
 
+/// A state file for the node list, in the folder of the server.
+pub(crate) const NODE_STATE: &str = "--cluster-state=FOLDER/node-list";
+
 /// What the start of a server waits for.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum Until {
@@ -46,6 +49,12 @@ impl Server {
     #[track_caller]
     pub(crate) fn start(flags: &[&str]) -> Self {
         Self::launch(flags, &[], true)
+    }
+
+    /// [`Self::start`] with a state file, which `larder cluster join` requires.
+    #[track_caller]
+    pub(crate) fn start_node(flags: &[&str]) -> Self {
+        Self::start(&[&[NODE_STATE], flags].concat())
     }
 
     /// [`Self::start`] with environment variables.

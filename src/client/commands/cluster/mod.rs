@@ -255,7 +255,12 @@ fn change(
             ListEdit::Apply => {
                 context.accept_names_of(&nodes);
                 let mut added = nodes.iter().filter(|node| !old.nodes().contains(node));
-                added.try_for_each(|node| expect_no_pair(context, node))?;
+                added.try_for_each(|node| expect_can_join(context, node))?;
+                // A node that was alone joins too. The members of a cluster are not asked, or a failed one could not be
+                // replaced without restarting the others.
+                if let ([first], [_, _, ..]) = (old.nodes(), &*nodes) {
+                    expect_can_join(context, first)?;
+                }
                 rebalance::change_node_list(context, options, &old, nodes)
             }
         }
@@ -270,15 +275,22 @@ fn change(
     change()
 }
 
-/// Fails if a new node belongs to a pair, whose items a rebalance would delete. Other errors are left to the rebalance.
-fn expect_no_pair(context: &CliContext, node: &Node) -> ClientResult<()> {
+/// Fails if a new node belongs to a pair, whose items a rebalance would delete, or if it would tell clients after a
+/// restart that it is alone. Other errors are left to the rebalance.
+fn expect_can_join(context: &CliContext, node: &Node) -> ClientResult<()> {
     let address = node_lists::address(node);
     let opened = ClientConnection::open(&address, &context.access);
-    match opened.and_then(|mut connection| PairStats::read(&mut connection)) {
-        Ok(Some(_)) => Err(ClientError::usage(format!(
+    let Ok(report) = opened.and_then(|mut connection| connection.stats(&[b"cluster"])) else {
+        return Ok(());
+    };
+    match PairStats::from_report(report) {
+        Ok(_) => Err(ClientError::usage(format!(
             "{address} belongs to a pair, so it cannot join a cluster; remove its `pair` setting first"
         ))),
-        _ => Ok(()),
+        Err(report) if report.number("volatile_list") != 0 => Err(ClientError::usage(format!(
+            "{address} would lose the node list in a restart; start it with --cluster-state FILE first"
+        ))),
+        Err(_) => Ok(()),
     }
 }
 

@@ -145,18 +145,12 @@ pub(crate) fn run(context: &CliContext, options: &Dev) -> ClientResult<()> {
     let members = members(options.count, options.port)?;
     // Registered before the first child, so that a signal cannot leave one running.
     let mut signals = Signals::new([SIGCHLD, SIGHUP, SIGINT, SIGTERM, SIGUSR1])?;
-    // Replication requires a state file for the node list. Declared before the nodes, so that it outlives them.
-    let state_directory = options
-        .has_replication()
-        .then(tempfile::tempdir)
-        .transpose()?;
+    // Replication and `join` require state files. Declared before the nodes, so that it outlives them.
+    let state_directory = tempfile::tempdir()?;
     let mut nodes = Nodes(Vec::new());
     for node in members.nodes() {
-        let mut arguments: Vec<OsString> = Vec::new();
-        if let Some(directory) = &state_directory {
-            arguments.push("--cluster-state".into());
-            arguments.push(directory.path().join(node.name()).into());
-        }
+        let state_file = state_directory.path().join(node.name());
+        let mut arguments: Vec<OsString> = vec!["--cluster-state".into(), state_file.into()];
         for rule in &options.copies {
             arguments.push(format!("--copies={rule}").into());
         }
