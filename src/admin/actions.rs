@@ -8,7 +8,7 @@ use super::state::{AdminState, Phase};
 use crate::limits::KEY_SIZE_MAX;
 use crate::session::{CURSOR_START, FlushRequest, LimitError, SnapshotReply};
 use crate::store::StoreConfig;
-use crate::util::key_text::{key_text, percent_decode};
+use crate::util::key_text::key_text;
 
 /// Highest log level.
 const VERBOSITY_MAX: u8 = 2;
@@ -55,12 +55,12 @@ pub(super) fn cache_memlimit(state: &AdminState, request: &HttpRequest<'_>) -> A
 }
 
 pub(super) fn client_kill(state: &AdminState, request: &HttpRequest<'_>) -> ActionResult {
-    let client = request.parameter("client").unwrap_or_default();
+    let client = request.text("client").unwrap_or_default();
     let server = &state.shared.server;
     let mut count = 0;
     let mut next = Some(CURSOR_START);
     while let Some(after) = next {
-        let killed = server.kill(client, after).ok_or((
+        let killed = server.kill(&client, after).ok_or((
             HttpStatus::BadRequest,
             "?client= must be the ID or the address of a client",
         ))?;
@@ -85,8 +85,8 @@ pub(super) fn flush_all(state: &AdminState, _: &HttpRequest<'_>) -> ActionResult
 
 pub(super) fn flush_prefix(state: &AdminState, request: &HttpRequest<'_>) -> ActionResult {
     const EXPECTED: &str = "?prefix= must have 1 to 250 bytes";
-    let prefix = request.parameter("prefix").unwrap_or_default();
-    let prefix = percent_decode(prefix.as_bytes())
+    let prefix = request
+        .bytes("prefix")
         .filter(|prefix| (1..=KEY_SIZE_MAX).contains(&prefix.len()));
     let prefix = prefix.ok_or((HttpStatus::BadRequest, EXPECTED))?;
     if prefix.ends_with(b"*") {
@@ -94,7 +94,10 @@ pub(super) fn flush_prefix(state: &AdminState, request: &HttpRequest<'_>) -> Act
         return Err((HttpStatus::BadRequest, words));
     }
     flush(state, Some(&prefix))?;
-    Ok(format!("the items of {} were flushed", key_text(&prefix)))
+    let text = key_text(&prefix);
+    // A pasted space would be invisible, and the flush would seem to have covered the keys without it.
+    let quote = if text.contains(' ') { "\"" } else { "" };
+    Ok(format!("the items of {quote}{text}{quote} were flushed"))
 }
 
 fn flush(state: &AdminState, prefix: Option<&[u8]>) -> Result<(), (HttpStatus, &'static str)> {

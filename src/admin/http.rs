@@ -5,6 +5,8 @@
 
 use std::str::FromStr;
 
+use percent_encoding::percent_decode_str;
+
 use crate::cluster::replication::Report;
 use crate::limits::{ADMIN_HEAD_SIZE_MAX, ADMIN_HEADER_COUNT_MAX};
 use crate::util::named_enum::named_enum;
@@ -41,18 +43,34 @@ pub(super) struct HttpRequest<'a> {
     pub(super) keep_alive: bool,
 }
 
-impl<'a> HttpRequest<'a> {
-    /// Value of a query parameter, not decoded.
-    pub(super) fn parameter(&self, name: &str) -> Option<&'a str> {
-        let mut pairs = self.query.split('&');
-        pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+impl HttpRequest<'_> {
+    /// The decoded value of a query parameter. It can have any bytes, as a key can.
+    pub(super) fn bytes(&self, name: &str) -> Option<Vec<u8>> {
+        let mut pairs = self
+            .query
+            .split('&')
+            .filter_map(|pair| pair.split_once('='));
+        let (_, value) = pairs.find(|(found, _)| decode_form(found) == name.as_bytes())?;
+        Some(decode_form(value))
+    }
+
+    /// The decoded value of a query parameter that is not a key.
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        Some(String::from_utf8_lossy(&self.bytes(name)?).into_owned())
     }
 
     /// A numeric query parameter: `default` if it is missing, `None` if it is invalid.
     pub(super) fn number<N: FromStr>(&self, name: &str, default: Option<N>) -> Option<N> {
-        self.parameter(name)
-            .map_or(default, |text| text.parse().ok())
+        self.text(name).map_or(default, |text| text.parse().ok())
     }
+}
+
+/// Decodes a name or value of `application/x-www-form-urlencoded`. Text with a malformed escape becomes empty, which no
+/// parameter accepts, because a guess at its meaning could delete the wrong items.
+fn decode_form(text: &str) -> Vec<u8> {
+    let bytes: Vec<u8> = percent_decode_str(&text.replace('+', " ")).collect();
+    let is_well_formed = bytes.len() + 2 * text.matches('%').count() == text.len();
+    if is_well_formed { bytes } else { Vec::new() }
 }
 
 named_enum! {
@@ -257,6 +275,17 @@ mod tests {
             keep_alive: true,
         };
         assert_eq!(request, expected);
+    }
+
+    #[test]
+    fn parameters_are_decoded_as_forms_encode_them() {
+        let head = "GET /?ab=1&a=x+y%2B%20%fF=&%6e=%31%32&cut=a%4&a=2 HTTP/1.0\r\n\r\n";
+        let (request, _) = parse(head.as_bytes()).unwrap().expect("a request");
+        assert_eq!(request.bytes("a").unwrap(), b"x y+ \xff=");
+        assert_eq!(request.number("n", None), Some(12));
+        assert_eq!(request.bytes("cut").unwrap(), b"");
+        assert_eq!(request.number("cut", Some(1)), None);
+        assert_eq!(request.bytes("b"), None);
     }
 
     #[test]

@@ -142,11 +142,11 @@ fn parts(call: &Call<'_>) -> Response {
     let state = call.state;
     let now = call.now;
     let parts = match (
-        call.request.parameter("part"),
-        call.request.parameter("key"),
+        call.request.text("part").as_deref(),
+        call.request.bytes("key"),
     ) {
         (Some("insight"), _) => page::details(state, now, call.is_token_authenticated),
-        (_, Some(key)) => page::key(state, now, key, call.is_token_authenticated),
+        (_, Some(key)) => page::key(state, now, &key, call.is_token_authenticated),
         _ => page::live(state, now, &state.stuck()),
     };
     let html = parts.into_iter().map(|(_, html)| html);
@@ -155,7 +155,8 @@ fn parts(call: &Call<'_>) -> Response {
 
 fn history(state: &AdminState, request: &HttpRequest<'_>) -> Response {
     let span = request
-        .parameter("span")
+        .text("span")
+        .as_deref()
         .map_or(Some(Span::default()), Span::parse);
     match (span, request.number("since", Some(0))) {
         (Some(span), Some(since)) => json(&page::history(state, span, since)),

@@ -13,6 +13,7 @@ Both servers log every request as slow. Each case opens its own page in one brow
 when it has passed.
 """
 
+import base64
 import json
 import os
 import signal
@@ -503,12 +504,22 @@ def changes_are_offered_only_with_the_token(browser):
         page.await_true("document.querySelector('[name=megabytes]').offsetWidth > 0")
         assert page.eval("document.querySelector('[name=megabytes]').value") == "64"
         page.eval("document.querySelector('[name=megabytes]').value = 48")
-        page.eval("document.querySelector('[data-change=cache_memlimit] button').click()")
+        limit = "[data-change=cache_memlimit] button"
+        question = "Lower the memory limit from 64 MiB to 48 MiB? This can evict items."
+        assert page.click_and_answer(limit, accept=False) == question
+        assert page.text("#result") == ""
+        page.click_and_answer(limit, accept=True)
         page.await_true("document.getElementById('result').textContent === 'Done: the memory limit is 48 MiB.'")
         page.await_true("document.querySelector('[data-tile=memory] .note').textContent.startsWith('of 48')")
         changed = "[...document.querySelectorAll('[data-table=%s] tr')].some(row => /^memory-limit\\D*48/.test(row.textContent))"
         page.await_true(changed % "settings")
         page.await_true(changed % "all-settings")
+        # The field follows a change from elsewhere, and a higher limit needs no confirmation.
+        page.eval("fetch(location.origin + '/api/v1/cache_memlimit?megabytes=40', {method: 'POST'})")
+        page.await_true("document.querySelector('[name=megabytes]').value === '40'")
+        page.eval("document.querySelector('[name=megabytes]').value = 44")
+        page.eval(f"document.querySelector('{limit}').click()")
+        page.await_true("document.getElementById('result').textContent === 'Done: the memory limit is 44 MiB.'")
         # Flushing asks first.
         flush = "[data-change=flush_all] button"
         assert page.click_and_answer(flush, accept=False) == "Delete all items?"
@@ -534,6 +545,33 @@ def changes_are_offered_only_with_the_token(browser):
         assert not page.complaints(), page.complaints()
 
 
+def a_prefix_is_deleted_as_it_was_typed(browser):
+    prefixes = {"a b": b"a b", "a+b": b"a+b", "%41&\u00e9": "%41&\u00e9".encode(), "base64:+/8=": b"\xfb\xff"}
+    keys = {typed: base64.b64encode(prefix + b":1") for typed, prefix in prefixes.items()}
+    with socket.create_connection(("127.0.0.1", OTHER), 20) as client, browser.page() as page:
+
+        def ask(request):
+            client.sendall(request)
+            return client.recv(100)
+
+        login = f"{USER} secret".encode()
+        assert ask(b"set login 0 0 %d\r\n%s\r\n" % (len(login), login)) == b"STORED\r\n"
+        for key in keys.values():
+            assert ask(b"ms %s 1 b\r\nx\r\n" % key) == b"HD\r\n"
+        page.open(CLOSED.replace("://", f"://operator:{TOKEN}@"))
+        is_live(page)
+        for typed in prefixes:
+            page.eval(f"document.querySelector('[name=prefix]').value = {json.dumps(typed)}")
+            question = page.click_and_answer("[data-change=flush_prefix] button", accept=True)
+            assert question == f'Delete all items whose keys begin with "{typed}"?', question
+            shown = f'"{typed}"' if " " in typed else typed
+            done = json.dumps(f"Done: the items of {shown} were flushed.")
+            page.await_true(f"document.getElementById('result').textContent === {done}")
+            assert ask(b"mg %s b\r\n" % keys.pop(typed)) == b"EN\r\n", typed
+            assert all(ask(b"mg %s b\r\n" % key) == b"HD\r\n" for key in keys.values()), typed
+        assert not page.complaints(), page.complaints()
+
+
 def the_page_works_over_tls(browser):
     url = SECURE.replace("://", f"://operator:{TOKEN}@")
     with browser.page() as page:
@@ -549,7 +587,11 @@ def the_page_works_over_tls(browser):
         page.await_true("document.querySelector('#requests-plot path.one').getAttribute('d').includes('L')")
         # The server accepts its own https origin.
         page.eval("document.querySelector('[name=megabytes]').value = 48")
-        page.eval("document.querySelector('[data-change=cache_memlimit] button').click()")
+        limit = "[data-change=cache_memlimit] button"
+        question = "Lower the memory limit from 64 MiB to 48 MiB? This can evict items."
+        assert page.click_and_answer(limit, accept=False) == question
+        assert page.text("#result") == ""
+        page.click_and_answer(limit, accept=True)
         page.await_true("document.getElementById('result').textContent === 'Done: the memory limit is 48 MiB.'")
         assert not page.complaints(), page.complaints()
 
@@ -585,6 +627,7 @@ CASES = [
     a_lost_daemon_is_shown_until_it_answers,
     the_token_is_required,
     changes_are_offered_only_with_the_token,
+    a_prefix_is_deleted_as_it_was_typed,
     keys_can_be_looked_up,
     the_page_works_over_tls,
     a_new_server_fills_its_charts,

@@ -78,6 +78,25 @@ fn the_page_works_in_a_browser() {
 }
 
 #[test]
+fn parameters_are_decoded_as_forms_encode_them() {
+    let with_token = ServerWithToken::start(&[]);
+    let mut client = with_token.server.connect();
+    // The keys are `a b:1`, `a+b:1`, and the byte 255 followed by `:1`.
+    let cases = [("a+b", "YSBiOjE="), ("a%2Bb", "YStiOjE="), ("%FF", "/zox")];
+    for (_, key) in cases {
+        client.ask(format!("ms {key} 1 b\r\nx\r\n"), "HD\r\n");
+    }
+    for (prefix, key) in cases {
+        client.ask(format!("mg {key} b\r\n"), "HD\r\n");
+        let flushed = with_token.post(&format!("/api/v1/flush_prefix?prefix={prefix}"));
+        assert_eq!(flushed.status, 200, "{}", flushed.body);
+        client.ask(format!("mg {key} b\r\n"), "EN\r\n");
+    }
+    let killed = with_token.post("/api/v1/client_kill?client=127.0.0.1%3A1");
+    assert_eq!((killed.status, &*killed.body), (404, "no such client\n"));
+}
+
+#[test]
 fn changes_with_the_token_are_applied_and_logged() {
     let with_token = ServerWithToken::start(&["-m", "64"]);
     let mut client = with_token.server.connect();

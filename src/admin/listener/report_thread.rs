@@ -83,7 +83,7 @@ fn answer(state: &AdminState, auth: &AdminAuth, job: &Job) -> Response {
 fn log_change(level: Level, request: &HttpRequest<'_>, client: Option<SocketAddr>) {
     let client = client.map_or_else(|| "unix:".to_owned(), |address| address.to_string());
     // Do not log the query string if it has a `prefix` parameter, because that reveals part of a cache key.
-    let is_key = request.parameter("prefix").is_some();
+    let is_key = request.bytes("prefix").is_some();
     let path = request.path;
     let query = if is_key { "" } else { request.query };
     log::log!(

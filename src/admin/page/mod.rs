@@ -35,7 +35,7 @@ use crate::scram::sha256;
 use crate::session::stats::report::{Stats, group_report};
 use crate::stats::history::{HistoryFigure, Span};
 use crate::time::Now;
-use crate::util::key_text::{parse_key_text, percent_decode};
+use crate::util::key_text::parse_key_text;
 pub(super) use diagnosis::CheckupCache;
 use html::{Escaped, Section};
 
@@ -68,7 +68,6 @@ type PagePart = (&'static str, String);
 /// The page with its current values. `stuck` names threads that stopped responding. `can_change` is true if the request
 /// has the token.
 pub(super) fn document(state: &AdminState, now: Now, stuck: &[String], can_change: bool) -> String {
-    let config = state.shared.settings.effective();
     // This runs the checks, and the other parts reuse the result.
     let mut parts = details(state, now, can_change);
     parts.extend(live(state, now, stuck));
@@ -85,11 +84,6 @@ pub(super) fn document(state: &AdminState, now: Now, stuck: &[String], can_chang
             "can-change",
             if can_change { "data-allowed" } else { "" }.to_owned(),
         ),
-        (
-            "megabytes",
-            (state.shared.store.memory_limit() >> 20).to_string(),
-        ),
-        ("level", config.verbosity.to_string()),
     ]);
     let mut out = String::with_capacity(128 << 10);
     let mut pieces = DOCUMENT.split("{{");
@@ -113,6 +107,7 @@ pub(super) fn live(state: &AdminState, now: Now, stuck: &[String]) -> Vec<PagePa
         ("nodes", nodes::summary(&cluster)),
         ("notes", checkup.note_link()),
         ("about", about(state, now)),
+        ("current", current_settings(state)),
         part(&checkup.problem_section()),
         part(&checkup.note_section()),
         part(&nodes::section(&cluster, now)),
@@ -134,9 +129,8 @@ pub(super) fn details(state: &AdminState, now: Now, can_change: bool) -> Vec<Pag
 }
 
 /// `/api/v1/page?key=KEY`: the item with this key, and its value if the request has the token.
-pub(super) fn key(state: &AdminState, now: Now, text: &str, has_token: bool) -> Vec<PagePart> {
-    let text = percent_decode(text.as_bytes());
-    let key = text.as_deref().and_then(parse_key_text);
+pub(super) fn key(state: &AdminState, now: Now, text: &[u8], has_token: bool) -> Vec<PagePart> {
+    let key = parse_key_text(text);
     vec![(
         "found",
         key_lookup::look_up(state, now, key.as_deref(), has_token),
@@ -167,6 +161,15 @@ fn about(state: &AdminState, now: Now) -> String {
     format!(
         r#"<span id="about">{}version {VERSION}, up {up}, PID {pid}</span>"#,
         Escaped(&at)
+    )
+}
+
+/// The settings that the page can change, under the names of their form fields.
+fn current_settings(state: &AdminState) -> String {
+    let megabytes = state.shared.store.memory_limit() >> 20;
+    let level = state.shared.settings.effective().verbosity;
+    format!(
+        r#"<span id="current" data-megabytes="{megabytes}" data-level="{level}" hidden></span>"#
     )
 }
 

@@ -9,6 +9,7 @@
   const PATIENCE_MS = 5000;
   const SPAN_MIN_S = 20;
   const NONE = '-';
+  const BASE64_MARK = 'base64:';
   const COLOURS = ['one', 'two', 'three'];
   // Events that are listed, and distance of the cursor that shows one.
   const EVENT_COUNT = 5;
@@ -37,7 +38,7 @@
   const find = (id) => document.getElementById(id);
   const state = {
     span: '15m', past: null, events: [], cursor: null, timer: 0, asked: 0,
-    updated: Date.now() / 1000, parts: {}, orders: {}, resultTimer: 0,
+    updated: Date.now() / 1000, parts: {}, orders: {}, settings: {}, resultTimer: 0,
     // The document has the first one. Five seconds later, clients have rates.
     insightAt: Date.now() - INSIGHT_PAUSE_MS / 2,
   };
@@ -506,6 +507,7 @@
       addHistory(history, since === 0);
       listEvents();
       [...parts.body.children].forEach(show);
+      fillSettings();
       drawAll();
       showStatus(null);
     } catch (error) {
@@ -522,10 +524,50 @@
   function change(event) {
     event.preventDefault();
     const form = event.target;
-    const { question } = form.querySelector('button').dataset;
+    const fields = new URLSearchParams(new FormData(form));
+    let query;
+    try {
+      query = fields.has('prefix') ? 'prefix=' + encodeKey(fields.get('prefix')) : fields.toString();
+    } catch {
+      showResult('Failed: the prefix is not valid base64.');
+      return;
+    }
+    const question = questionBefore(form.dataset.change, fields);
     if (!question || confirm(question)) {
-      const query = new URLSearchParams(new FormData(form)).toString();
       post(form.dataset.change + (query && '?' + query));
+    }
+  }
+
+  // The page shows a key that is not text as `base64:` and its encoded bytes, so it accepts that form too.
+  function encodeKey(text) {
+    if (!text.startsWith(BASE64_MARK)) {
+      return encodeURIComponent(text);
+    }
+    const bytes = [...atob(text.slice(BASE64_MARK.length))];
+    return bytes.map((byte) => '%' + byte.charCodeAt(0).toString(16).padStart(2, '0')).join('');
+  }
+
+  // Every change that can destroy items needs a confirmation. Returns null for the others.
+  function questionBefore(action, fields) {
+    const [limit, wanted] = [find('current').dataset.megabytes, fields.get('megabytes')].map(Number);
+    if (action === 'cache_memlimit' && wanted < limit) {
+      return `Lower the memory limit from ${limit} MiB to ${wanted} MiB? This can evict items.`;
+    }
+    if (action === 'flush_prefix') {
+      return `Delete all items whose keys begin with "${fields.get('prefix')}"?`;
+    }
+    return action === 'flush_all' ? 'Delete all items?' : null;
+  }
+
+  // Fields follow changes from elsewhere, unless the user has entered another value.
+  function fillSettings() {
+    for (const [name, value] of Object.entries(find('current').dataset)) {
+      const field = find('changes').querySelector(`[name=${name}]`);
+      const before = state.settings[name];
+      if (before === undefined || (before !== value && field.value === before)) {
+        field.value = value;
+      }
+      state.settings[name] = value;
     }
   }
 
@@ -590,8 +632,7 @@
     find('main').addEventListener('click', click);
     const changes = find('changes');
     changes.hidden = !('allowed' in changes.dataset);
-    const level = changes.querySelector('select');
-    level.value = level.dataset.value;
+    fillSettings();
     find('key').hidden = false;
     find('lookup').addEventListener('submit', (event) => {
       event.preventDefault();
