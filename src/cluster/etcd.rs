@@ -4,6 +4,7 @@
 //! PREFIX/nodes              version 7\nNAME|IP|PORT\n...      the whole list, as in --cluster-file
 //! PREFIX/running/NAME:PORT  URL of the admin page             exists while the node runs
 //! PREFIX/load/NAME:PORT     1200 985 600                      exists while the node runs; see `NodeLoad`
+//! PREFIX/removed            NAME|IP|PORT\n...                 the nodes that were removed last, newest first
 //! ```
 //!
 //! A node updates the list with a compare-and-swap, and increments the version. etcd's revision cannot serve as the
@@ -16,6 +17,10 @@
 //!
 //! A running node that is missing from the list rejoins, unless it was removed deliberately. A deliberate removal also
 //! deletes the node's `running` key; see [`removed`].
+//!
+//! **Invariant:** a former member adds itself only with an empty cache, because clients have changed its keys on other
+//! nodes meanwhile; see [`must_flush`]. A node that an administrator adds keeps its items, which a rebalance has just
+//! migrated to it.
 
 use super::node_list::{DocumentError, Node, NodeList};
 
@@ -23,6 +28,10 @@ use super::node_list::{DocumentError, Node, NodeList};
 /// have missed the latest changes, and must not reuse their versions. This number exceeds the changes that can happen
 /// between two reads of the list.
 pub const RESTORE_STEP: u32 = 100;
+
+/// Maximum size of the record of removed nodes, in bytes, which is enough for about 200. Every node reads it with each
+/// poll, and autoscaling removes nodes without end.
+const REMOVED_SIZE_MAX: usize = 8 << 10;
 
 pub fn list_key(prefix: &str) -> String {
     format!("{prefix}/nodes")
@@ -36,6 +45,11 @@ pub fn running_key(prefix: &str, node: &Node) -> String {
 /// Key with the [`NodeLoad`](super::NodeLoad) of a node.
 pub fn load_key(prefix: &str, node: &Node) -> String {
     format!("{prefix}/load/{}:{}", node.name(), node.port())
+}
+
+/// Key with the record of removed nodes, from which a node without a state file learns that it has been a member.
+pub fn removed_key(prefix: &str) -> String {
+    format!("{prefix}/removed")
 }
 
 /// Change that a node makes to the list.
@@ -68,12 +82,7 @@ pub fn edited(
     served: Option<&NodeList>,
     edit: &ListEdit,
 ) -> Result<Option<NodeList>, EditError> {
-    let newest = match (found, served) {
-        (Some(found), Some(served)) if served.version() >= found.version() && served != found => {
-            Some(served)
-        }
-        (found, served) => found.or(served),
-    };
+    let newest = newest(found, served);
     let is_listed = |node| newest.is_some_and(|list| list.entry_of(node).is_some());
     let edit = match edit {
         ListEdit::Return(node) if !is_listed(node) => &ListEdit::Follow,
@@ -104,6 +113,55 @@ pub fn edited(
     let new = NodeList::new(version, nodes)?;
     let is_known = !is_restored && found.is_some_and(|found| found.nodes() == new.nodes());
     Ok((!is_known).then_some(new))
+}
+
+/// The list that counts: the one in etcd, unless etcd has lost changes.
+fn newest<'l>(found: Option<&'l NodeList>, served: Option<&'l NodeList>) -> Option<&'l NodeList> {
+    match (found, served) {
+        (Some(found), Some(served)) if served.version() >= found.version() && served != found => {
+            Some(served)
+        }
+        (found, served) => found.or(served),
+    }
+}
+
+/// What is known about a node's past in the cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Past<'a> {
+    /// This process has been listed, or its state file comes from this cluster.
+    pub was_member: bool,
+    /// The value of [`removed_key`].
+    pub removed: &'a str,
+}
+
+/// Whether a node must flush its items before it adds itself: it has been a member, and the newest list lacks it. After
+/// etcd was emptied or restored, the newest list is the one that the node has served.
+pub fn must_flush(
+    node: &Node,
+    found: Option<&NodeList>,
+    served: Option<&NodeList>,
+    past: Past<'_>,
+) -> bool {
+    let is_missing = newest(found, served).is_some_and(|list| list.entry_of(node).is_none());
+    is_missing && (past.was_member || recorded(past.removed).any(|it| it.is_same_node(node)))
+}
+
+fn recorded(record: &str) -> impl Iterator<Item = Node> {
+    record.lines().filter_map(|line| line.parse().ok())
+}
+
+/// Adds nodes to the record of removed nodes, and forgets the oldest ones that no longer fit.
+pub fn record_removal(record: &str, nodes: &[&Node]) -> String {
+    let earlier = recorded(record).filter(|old| !nodes.iter().any(|node| node.is_same_node(old)));
+    let mut text = String::new();
+    for node in nodes.iter().copied().cloned().chain(earlier) {
+        let line = format!("{node}\n");
+        if text.len() + line.len() > REMOVED_SIZE_MAX {
+            break;
+        }
+        text.push_str(&line);
+    }
+    text
 }
 
 /// The nodes that an edit removes deliberately.
@@ -215,6 +273,70 @@ mod tests {
         assert_eq!(removed_by(ListEdit::Leave(node("b", 1))), [node("b", 1)]);
         assert_eq!(removed_by(ListEdit::Join(node("a", 1))), []);
         assert_eq!(removed_by(ListEdit::Follow), []);
+    }
+
+    #[test]
+    fn only_a_former_member_that_the_newest_list_lacks_must_flush() {
+        let own = node("b", 9);
+        let record = record_removal("", &[&node("b", 1)]);
+        let [with_it, without_it] =
+            [&["a", "b"][..], &["a"]].map(|names| move |version| Some(list(version, names)));
+        for (case, found, served, was_member, removed, expected) in [
+            ("removed", without_it(5), with_it(4), true, "", true),
+            ("left", without_it(5), without_it(5), true, "", true),
+            ("left, etcd emptied", None, without_it(5), true, "", true),
+            ("no state file", without_it(5), None, false, &*record, true),
+            ("first start", without_it(5), None, false, "", false),
+            (
+                "first start, second read",
+                without_it(5),
+                without_it(5),
+                false,
+                "",
+                false,
+            ),
+            ("first node", None, None, false, "", false),
+            ("restart", with_it(5), with_it(4), true, "", false),
+            (
+                "added again",
+                with_it(6),
+                without_it(5),
+                true,
+                &record,
+                false,
+            ),
+            ("etcd emptied", None, with_it(4), true, "", false),
+            (
+                "etcd restored",
+                without_it(3),
+                with_it(4),
+                true,
+                &record,
+                false,
+            ),
+            ("etcd refilled", without_it(4), with_it(4), true, "", false),
+        ] {
+            let past = Past {
+                was_member,
+                removed,
+            };
+            assert_eq!(
+                must_flush(&own, found.as_ref(), served.as_ref(), past),
+                expected,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_record_keeps_the_latest_removals_once() {
+        let mut record = "a typing error".to_owned();
+        for number in 0..1000 {
+            record = record_removal(&record, &[&node(&format!("n{number}"), 1), &node("a", 1)]);
+        }
+        assert!(record.len() <= REMOVED_SIZE_MAX);
+        let names: Vec<String> = recorded(&record).map(|it| it.name().to_owned()).collect();
+        assert_eq!(names[..4], ["n999", "a", "n998", "n997"]);
     }
 
     #[test]

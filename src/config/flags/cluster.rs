@@ -39,7 +39,8 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "cluster-etcd",
         help: "Members of the etcd cluster that stores the node list, such as http://10.0.0.1:2379. If a member does \
-               not respond, larderd tries the next. Each node adds itself to the list at startup.",
+               not respond, larderd tries the next. Each node adds itself to the list at startup. A node that was \
+               removed from the list flushes its items first.",
         ..field! { "URL[,URL...]", cluster.etcd.urls, |value| urls(value)?, |urls| urls.join(",") }
     },
     Setting {

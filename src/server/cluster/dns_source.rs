@@ -20,9 +20,10 @@ use super::served_list::ServedList;
 use super::watched_file::WatchedFile;
 use crate::cluster::dns::{DnsHost, DnsSubject, parse_names};
 use crate::cluster::version::{is_listed, last_address, next_document};
-use crate::cluster::{ConfigEndpoint, Node, NodeList};
+use crate::cluster::{Node, NodeList};
 use crate::config::Config;
 use crate::config::cluster::ClusterConfig;
+use crate::session::Shared;
 use crate::start_error::StartError;
 use crate::time::unix_us;
 
@@ -168,7 +169,8 @@ impl DnsSource {
 }
 
 impl NodeSource for DnsSource {
-    fn poll(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) -> Duration {
+    fn poll(&mut self, list: &mut ServedList, shared: &Shared) -> Duration {
+        let endpoint = &shared.endpoint;
         let names = self.names.as_mut();
         match names.and_then(|file| file.read_changed(|text, _| parse_names(text))) {
             None => {}

@@ -8,6 +8,7 @@
 //! exits and remains listed.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -18,12 +19,14 @@ use super::node_source::StillListed;
 use super::served_list::ServedList;
 use crate::cluster::config_endpoint::Refused;
 use crate::cluster::etcd::{
-    EditError, ListEdit, edited, encode, list_key, load_key, removed, running_key,
+    EditError, ListEdit, Past, edited, encode, list_key, load_key, must_flush, record_removal,
+    removed, removed_key, running_key,
 };
 use crate::cluster::nodes_file::NodesFile;
 use crate::cluster::{ConfigEndpoint, ListChange, Node, NodeHealth, NodeList, NodeLoad, NodeState};
 use crate::config::Config;
 use crate::config::admin::AdminListen;
+use crate::session::Shared;
 use crate::start_error::StartError;
 use crate::time::unix_us;
 
@@ -70,6 +73,8 @@ pub(super) struct EtcdList {
     must_join: bool,
     /// This node was removed from the list on purpose.
     is_removed: bool,
+    /// See [`Past::was_member`].
+    was_member: bool,
     /// Set by `--standby`, and cleared once an administrator has added this node to the list.
     is_standby: bool,
     /// The etcd lease of the key that marks this node as running. `None` until that key is written.
@@ -84,7 +89,7 @@ pub(super) struct EtcdList {
 }
 
 impl EtcdList {
-    pub(super) fn open(config: &Config) -> Result<Self, StartError> {
+    pub(super) fn open(config: &Config, list: &ServedList) -> Result<Self, StartError> {
         let cluster = &config.cluster;
         Ok(Self {
             client: EtcdClient::new(&cluster.etcd)?,
@@ -95,6 +100,7 @@ impl EtcdList {
             admin_tls: config.admin_tls,
             must_join: true,
             is_removed: false,
+            was_member: list.has_state_of_cluster,
             is_standby: cluster.standby,
             lease: None,
             load: NodeLoad::default(),
@@ -108,8 +114,9 @@ impl EtcdList {
     ///
     /// After a failed read, this node waits one more interval before it adds itself. etcd may have been restored from a
     /// backup in the meantime, and the nodes that have a newer list must write that list back first.
-    fn refresh(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) {
-        let is_joining = self.must_join && !self.last_read_failed;
+    fn refresh(&mut self, list: &mut ServedList, shared: &Shared) {
+        let endpoint = &shared.endpoint;
+        let is_joining = self.is_about_to_join();
         let edit = match is_joining {
             true if self.is_standby => ListEdit::Return(endpoint.node().clone()),
             true => ListEdit::Join(endpoint.node().clone()),
@@ -123,7 +130,7 @@ impl EtcdList {
         let renewed = self.renew_lease();
         let changed = match &renewed {
             Err(error @ EtcdError::Unreachable(_)) if self.last_read_failed => Err(error.clone()),
-            _ => self.change(list, endpoint, &edit, &|| true),
+            _ => self.change(list, shared, &edit, &|| true),
         };
         self.last_read_failed = changed.is_err();
         self.must_join |= is_joining && self.last_read_failed;
@@ -140,10 +147,11 @@ impl EtcdList {
     fn change(
         &mut self,
         list: &mut ServedList,
-        endpoint: &ConfigEndpoint,
+        shared: &Shared,
         edit: &ListEdit,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<(), EtcdError> {
+        let endpoint = &shared.endpoint;
         let joined = match edit {
             ListEdit::Join(node) => Some(self.lease_running_key(node)?),
             ListEdit::Follow | ListEdit::Return(_) | ListEdit::Leave(_) | ListEdit::Replace(_) => {
@@ -170,11 +178,28 @@ impl EtcdList {
             if !is_wanted() {
                 return Ok(());
             }
+            let record_key = removed_key(&self.prefix);
+            let past = Past {
+                was_member: self.was_member,
+                removed: found.values.get(&record_key).map_or("", |it| &it.text),
+            };
+            if let ListEdit::Join(node) = edit
+                && must_flush(node, found.node_list.as_ref(), list.last.as_ref(), past)
+            {
+                flush_stale_items(shared);
+            }
             let key = list_key(&self.prefix);
             let mut writes = vec![put(&key, &encode(&new), 0)];
             writes.extend(joined.iter().map(|(_, write)| write.clone()));
-            let removed = removed(edit, found.node_list.as_ref(), &new);
-            writes.extend(removed.map(|node| delete(&running_key(&self.prefix, node))));
+            let removed: Vec<&Node> = removed(edit, found.node_list.as_ref(), &new).collect();
+            writes.extend(
+                removed
+                    .iter()
+                    .map(|node| delete(&running_key(&self.prefix, node))),
+            );
+            if !removed.is_empty() {
+                writes.push(put(&record_key, &record_removal(past.removed, &removed), 0));
+            }
             if self.client.commit((&key, found.revision), &writes)? == Transaction::Applied {
                 self.lease = joined.map(|(lease, _)| lease).or(self.lease);
                 self.follow(new, list, endpoint);
@@ -267,8 +292,9 @@ impl EtcdList {
             .commit((&list_key(&self.prefix), found.revision), &[write]);
     }
 
-    fn follow(&self, new: NodeList, list: &mut ServedList, endpoint: &ConfigEndpoint) {
+    fn follow(&mut self, new: NodeList, list: &mut ServedList, endpoint: &ConfigEndpoint) {
         let own = endpoint.node();
+        self.was_member |= new.entry_of(own).is_some();
         if let Some(entry) = new.entry_of(own)
             && entry != own
             && !self.must_join
@@ -362,14 +388,30 @@ impl EtcdList {
     }
 }
 
+/// Flushes this node alone. Unlike `flush_all`, this works with `-F`, cancels no delayed flush, and is not passed on by
+/// replication or a rebalance, for which it would delete current items on other nodes.
+fn flush_stale_items(shared: &Shared) {
+    let count = shared.store.totals().curr_items;
+    if count > 0 {
+        log::warn!(
+            "cluster: this node was removed from the list, flushing its stale items before it rejoins  items={count}"
+        );
+        shared.store.flush_where(&[], None, Arc::new(|_, _| true));
+    }
+}
+
 impl NodeSource for EtcdList {
+    fn is_about_to_join(&self) -> bool {
+        self.must_join && !self.last_read_failed
+    }
+
     fn set_load(&mut self, load: NodeLoad) {
         self.load = load;
     }
 
-    fn poll(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) -> Duration {
+    fn poll(&mut self, list: &mut ServedList, shared: &Shared) -> Duration {
         if Instant::now() >= self.next_read {
-            self.refresh(list, endpoint);
+            self.refresh(list, shared);
             let pause = match list.last {
                 None if self.last_read_failed => PAUSE_FIRST,
                 // Wait a full interval even if etcd answered but had no list. It may have lost its data, and other
@@ -385,10 +427,10 @@ impl NodeSource for EtcdList {
         self.client.reload();
     }
 
-    fn set_list(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint, change: &ListChange) {
+    fn set_list(&mut self, list: &mut ServedList, shared: &Shared, change: &ListChange) {
         let is_wanted = || change.outcome().is_none();
         let edit = ListEdit::Replace(change.node_list.clone());
-        let done = self.change(list, endpoint, &edit, &is_wanted);
+        let done = self.change(list, shared, &edit, &is_wanted);
         change.decide(match &done {
             Ok(()) => Ok(()),
             Err(EtcdError::Stale) => Err(Refused::Stale),
@@ -396,19 +438,16 @@ impl NodeSource for EtcdList {
         });
         match done {
             Ok(()) | Err(EtcdError::Stale) => {}
-            Err(error) => self.record_error(list, endpoint, Some(error)),
+            Err(error) => self.record_error(list, &shared.endpoint, Some(error)),
         }
     }
 
-    fn leave(
-        &mut self,
-        list: &mut ServedList,
-        endpoint: &ConfigEndpoint,
-    ) -> Result<(), StillListed> {
+    fn leave(&mut self, list: &mut ServedList, shared: &Shared) -> Result<(), StillListed> {
+        let endpoint = &shared.endpoint;
         self.must_join = false;
         self.is_removed = true;
         let edit = ListEdit::Leave(endpoint.node().clone());
-        let left = self.change(list, endpoint, &edit, &|| true);
+        let left = self.change(list, shared, &edit, &|| true);
         self.record_error(list, endpoint, left.clone().err());
         left.map_err(|_| StillListed)
     }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use super::node_source::{CHECK_INTERVAL, NodeSource};
 use super::served_list::ServedList;
 use super::watched_file::WatchedFile;
-use crate::cluster::ConfigEndpoint;
 use crate::cluster::nodes_file::NodesFile;
 use crate::config::cluster::ClusterConfig;
+use crate::session::Shared;
 use crate::start_error::StartError;
 
 /// An error can quote a line of any length, and has to fit into a line of `stats`.
@@ -45,7 +45,8 @@ impl FileSource {
 }
 
 impl NodeSource for FileSource {
-    fn poll(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) -> Duration {
+    fn poll(&mut self, list: &mut ServedList, shared: &Shared) -> Duration {
+        let endpoint = &shared.endpoint;
         let last = list.last.as_ref();
         let parse = |text: &str, modified| NodesFile::parse(text)?.node_list(last, modified);
         match self.file.read_changed(parse) {

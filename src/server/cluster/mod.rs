@@ -42,7 +42,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use super::threads::{join, pause_and_receive, spawn};
 use crate::cluster::dns::parse_names;
 use crate::cluster::nodes_file::NodesFile;
-use crate::cluster::{ClusterEditor, ConfigEndpoint, ListChange, ListSource, NodeList};
+use crate::cluster::{ClusterEditor, ListChange, ListSource, NodeList};
 use crate::config::Config;
 use crate::config::cluster::{ClusterConfig, ClusterSource};
 use crate::session::Shared;
@@ -137,7 +137,7 @@ impl ListUpdater {
                 list.last = list.last.filter(|last| last.version() > 1);
                 Box::new(StoredList)
             }
-            ClusterSource::Etcd => Box::new(EtcdList::open(config)?),
+            ClusterSource::Etcd => Box::new(EtcdList::open(config, &list)?),
             ClusterSource::File => Box::new(FileSource::open(cluster, &mut list)?),
             ClusterSource::Dns => Box::new(DnsSource::open(config, list.last.as_ref())?),
         };
@@ -159,7 +159,8 @@ impl ListUpdater {
     }
 
     /// Publishes the first list. Call this before clients are served.
-    pub(super) fn publish_first(&mut self, endpoint: &ConfigEndpoint) {
+    pub(super) fn publish_first(&mut self, shared: &Shared) {
+        let endpoint = &shared.endpoint;
         let name = self.kind.name();
         let last = self.list.last.clone();
         let list = &mut self.list;
@@ -180,7 +181,7 @@ impl ListUpdater {
             }
             ClusterSource::File | ClusterSource::Dns => {
                 endpoint.set_source(ListSource::Declared(name));
-                self.source.poll(list, endpoint);
+                self.source.poll(list, shared);
                 if list.last.is_none() && !self.list_timeout.is_zero() {
                     log::warn!("cluster: waiting for the node list, which replication needs");
                 } else if list.last.is_none() {
@@ -197,24 +198,30 @@ impl ListUpdater {
     }
 
     /// Waits for the first list, if clients should not be served without it. `may_continue` can abort the wait.
+    ///
+    /// A node that has loaded items also waits for its attempt to join, so that neither clients nor peers get the stale
+    /// items of a removed node.
     pub(super) fn await_list(
         &mut self,
-        endpoint: &ConfigEndpoint,
+        shared: &Shared,
         may_continue: &dyn Fn() -> bool,
     ) -> ControlFlow<()> {
         let begun = Instant::now();
-        while !self.list_timeout.is_zero() && self.list.last.is_none() {
+        let has_items = shared.store.totals().curr_items > 0;
+        let must_wait =
+            |it: &Self| it.list.last.is_none() || has_items && it.source.is_about_to_join();
+        while !self.list_timeout.is_zero() && must_wait(self) {
             if begun.elapsed() >= self.list_timeout {
                 log::warn!(
                     "cluster: serving clients without a node list; replication starts when the list arrives"
                 );
                 break;
             }
-            let pause = self.source.poll(&mut self.list, endpoint);
+            let pause = self.source.poll(&mut self.list, shared);
             if !may_continue() {
                 return ControlFlow::Break(());
             }
-            if self.list.last.is_none() {
+            if must_wait(self) {
                 thread::sleep(pause);
             }
         }
@@ -242,7 +249,6 @@ impl ListUpdater {
 
     /// Runs until [`ClusterMessage::Stop`].
     fn run(mut self, shared: &Shared) {
-        let endpoint = &shared.endpoint;
         let mut pause = CHECK_INTERVAL;
         let mut is_requested = false;
         loop {
@@ -262,14 +268,14 @@ impl ListUpdater {
             self.source.set_load(shared.load());
             // Poll after every message, not only on timeout. A steady stream of messages must not let the etcd lease
             // expire, and a list that a client has set just before shutdown must be saved.
-            pause = self.source.poll(&mut self.list, endpoint);
+            pause = self.source.poll(&mut self.list, shared);
             match message {
                 Ok(ClusterMessage::Reload) | Err(RecvTimeoutError::Timeout) => {}
                 Ok(ClusterMessage::SetList(change)) => {
-                    self.source.set_list(&mut self.list, endpoint, &change);
+                    self.source.set_list(&mut self.list, shared, &change);
                 }
                 Ok(ClusterMessage::Leave(done)) => {
-                    if self.source.leave(&mut self.list, endpoint).is_ok() {
+                    if self.source.leave(&mut self.list, shared).is_ok() {
                         // Only success is acknowledged. Without a reply, `ClusterThread::leave` fails.
                         let _ = done.try_send(());
                     }
@@ -323,7 +329,7 @@ mod tests {
     }
 
     impl NodeSource for SlowSource {
-        fn poll(&mut self, _: &mut ServedList, _: &ConfigEndpoint) -> Duration {
+        fn poll(&mut self, _: &mut ServedList, _: &Shared) -> Duration {
             if std::mem::take(&mut self.is_due) {
                 let _ = self.begun.send(());
                 let _ = self.ended.recv_timeout(Duration::from_secs(60));
@@ -341,7 +347,7 @@ mod tests {
     struct EmptySource;
 
     impl NodeSource for EmptySource {
-        fn poll(&mut self, _: &mut ServedList, _: &ConfigEndpoint) -> Duration {
+        fn poll(&mut self, _: &mut ServedList, _: &Shared) -> Duration {
             Duration::from_millis(1)
         }
     }
@@ -356,7 +362,7 @@ mod tests {
         assert_eq!(updater.list_timeout, DNS_LIST_TIMEOUT);
         updater.list_timeout = Duration::from_millis(5);
         updater.source = Box::new(EmptySource);
-        assert!(updater.await_list(&shared.endpoint, &|| true).is_continue());
+        assert!(updater.await_list(&shared, &|| true).is_continue());
     }
 
     #[test]

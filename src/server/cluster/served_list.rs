@@ -26,6 +26,8 @@ pub(super) fn check_is_writable(config: &ClusterConfig) -> Result<(), StartError
 pub(super) struct ServedList {
     /// The most recent list, from either the state file or the source.
     pub(super) last: Option<NodeList>,
+    /// The state file was written by a node of the same cluster in etcd.
+    pub(super) has_state_of_cluster: bool,
     /// The state file. `None` without `--cluster-state`.
     path: Option<PathBuf>,
     /// Identifies the cluster that the list belongs to: the etcd prefix, or empty for other sources.
@@ -37,6 +39,7 @@ impl ServedList {
     pub(super) fn open(config: &ClusterConfig) -> Result<Self, StartError> {
         let mut list = Self {
             last: None,
+            has_state_of_cluster: false,
             path: config.state_file.clone(),
             cluster: match config.source() {
                 ClusterSource::Etcd => config.etcd.prefix.clone(),
@@ -65,6 +68,7 @@ impl ServedList {
                     );
                     return Err(StartError::file(OPTION, path, cause));
                 }
+                self.has_state_of_cluster = !cluster.is_empty() && cluster == self.cluster;
                 self.last = Some(last);
                 return Ok(());
             }

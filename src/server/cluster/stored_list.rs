@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::node_source::{CHECK_INTERVAL, NodeSource};
 use super::served_list::ServedList;
-use crate::cluster::ConfigEndpoint;
+use crate::session::Shared;
 
 pub(super) struct StoredList;
 
 impl NodeSource for StoredList {
-    fn poll(&mut self, list: &mut ServedList, endpoint: &ConfigEndpoint) -> Duration {
-        let stored = endpoint.view().node_list().cloned();
+    fn poll(&mut self, list: &mut ServedList, shared: &Shared) -> Duration {
+        let stored = shared.endpoint.view().node_list().cloned();
         if stored.is_some() && stored != list.last {
             list.last = stored;
             list.save();

@@ -4,6 +4,7 @@ mod application;
 mod backup;
 mod etcd;
 mod etcd_access;
+mod etcd_rejoin;
 mod file;
 mod fleet;
 mod hashing;
