@@ -49,6 +49,11 @@ fn usable(others: &[NodeList]) -> impl Iterator<Item = &NodeList> + Clone {
     others.filter(move |other| range.contains(&other.version()))
 }
 
+/// The list with the highest version that this daemon or another node serves.
+pub fn newest_list<'l>(last: Option<&'l NodeList>, others: &'l [NodeList]) -> Option<&'l NodeList> {
+    usable(others).chain(last).max_by_key(|list| list.version())
+}
+
 /// The last known address of a node that currently does not resolve. It is taken from the newest list, so that all
 /// daemons use the same one.
 pub fn last_address(node: &Node, last: Option<&NodeList>, others: &[NodeList]) -> Option<IpAddr> {

@@ -1,6 +1,7 @@
 //! `--cluster-source dns`, with a name server in the test.
 
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::AsFd;
@@ -43,6 +44,12 @@ const PLAIN_SIZE_MAX: usize = 512;
 #[derive(Clone, Debug)]
 enum DnsAnswer {
     Hosts(Hosts),
+    /// A random sample of this size over UDP, as Consul gives, or also over TCP, as Route 53 does.
+    Sample {
+        hosts: Hosts,
+        size: usize,
+        is_whole_over_tcp: bool,
+    },
     NoSuchName,
     Nothing,
 }
@@ -131,8 +138,8 @@ impl NameServer {
     /// Waits for `count` more lookups. All but the last have been processed then.
     #[track_caller]
     fn await_lookups(&self, count: usize, ask: impl Fn()) {
-        // One query for the service, and one per host.
-        let wanted = self.asked.load(Ordering::SeqCst) + count * 5;
+        // Three queries for the service, and one per host.
+        let wanted = self.asked.load(Ordering::SeqCst) + count * 7;
         let done = wait_until(|| {
             ask();
             self.asked.load(Ordering::SeqCst) >= wanted
@@ -163,6 +170,19 @@ fn reply(question: &[u8], answer: &DnsAnswer, style: Option<Style>) -> Option<Ve
     let name = asked.qname.to_string();
     match answer {
         DnsAnswer::Nothing => return None,
+        DnsAnswer::Sample {
+            hosts,
+            size,
+            is_whole_over_tcp,
+        } => {
+            let mut hosts = hosts.clone();
+            if [SERVICE, "cache.lan"].contains(&&*name) && (style.is_some() || !is_whole_over_tcp) {
+                let order = RandomState::new();
+                hosts.sort_by_key(|host| order.hash_one(host));
+                hosts.truncate(*size);
+            }
+            return reply(question, &DnsAnswer::Hosts(hosts), style);
+        }
         DnsAnswer::NoSuchName => *packet.rcode_mut() = RCODE::NameError,
         DnsAnswer::Hosts(hosts) if hosts.contains(&(&name, FAILURE)) => {
             *packet.rcode_mut() = RCODE::ServerFailure;
@@ -299,6 +319,39 @@ fn nodes_follow_srv_records_and_errors_change_nothing() {
 }
 
 #[test]
+fn samples_of_the_records_give_a_stable_list_that_a_removed_node_leaves() {
+    larder_test_support::long_running!();
+    for (name, size, is_whole_over_tcp) in [("cache.lan:11311", 3, true), (SERVICE, 8, false)] {
+        // The daemon asks the listed nodes for their lists.
+        let all: Hosts = (1..)
+            .zip(hosts(12))
+            .map(|(last, (name, _))| (name, Ipv4Addr::new(127, 0, 2, last)))
+            .collect();
+        let sample = |count: usize| DnsAnswer::Sample {
+            hosts: all[..count].to_vec(),
+            size,
+            is_whole_over_tcp,
+        };
+        let dns = NameServer::start(sample(12));
+        let server = Server::start(&flags(name, &dns.address.to_string(), &[]));
+        let mut client = server.connect();
+        let count = |nodes: &str| nodes.split(' ').count();
+        assert!(wait_until(|| count(&listed(&mut client).0) == 12), "{name}");
+        let whole = listed(&mut client);
+        dns.await_lookups(30, || server.signal(Signal::HUP));
+        assert_eq!(listed(&mut client), whole);
+
+        dns.set_answer(sample(11));
+        assert!(wait_until(|| listed(&mut client) != whole), "{name}");
+        let (nodes, _) = listed(&mut client);
+        assert!(
+            count(&nodes) == 11 && !nodes.contains("127.0.2.12"),
+            "{nodes}"
+        );
+    }
+}
+
+#[test]
 fn a_truncated_reply_is_fetched_over_tcp() {
     let dns = NameServer::with_style(DnsAnswer::Hosts(hosts(5)), Style::Truncated);
     let address = dns.address.to_string();
@@ -311,8 +364,8 @@ fn a_truncated_reply_is_fetched_over_tcp() {
 fn ten_hosts_need_no_tcp_and_a_server_without_edns_is_asked_again() {
     for (style, tcp_count) in [
         (Style::Edns, 0),
-        (Style::WithoutEdns, 1),
-        (Style::SilentForEdns, 1),
+        (Style::WithoutEdns, 3),
+        (Style::SilentForEdns, 3),
     ] {
         let dns = NameServer::with_style(DnsAnswer::Hosts(hosts(10)), style);
         let address = dns.address.to_string();

@@ -93,7 +93,8 @@ pub(super) const ROWS: &[Setting] = &[
         name: "cluster-dns",
         help: "DNS name of the nodes. A name that starts with an underscore, such as `_memcache._tcp.cache.example`, \
                is looked up as SRV records, which have host names and ports. For any other name, each IPv4 address is \
-               a node. If a lookup fails, larderd keeps the last node list.",
+               a node. A node is dropped once three lookups in a row have lacked it. If a lookup fails, larderd keeps \
+               the last node list.",
         ..field! { "NAME[:PORT]", cluster.dns,
             |value| Some(value.parse().or_else(expected)?), |name| show_option(name.as_ref())
         }

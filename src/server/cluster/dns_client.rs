@@ -1,4 +1,4 @@
-//! DNS client: queries name servers for the nodes of a cluster, over UDP, or TCP after a truncated reply.
+//! DNS client: queries name servers for the nodes of a cluster, over UDP, or TCP after a partial reply.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -12,6 +12,7 @@ use dns_lookup::LookupErrorKind::{NoData, NoName};
 
 use super::node_lists::random;
 use crate::cluster::dns::{self, AnswerError, DnsAnswer, DnsHost, DnsSubject, RecordType};
+use crate::cluster::dns_roster::{Transport, collect_hosts};
 
 /// Timeout for one query to one server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,7 +20,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Number of queries sent to each server before the lookup fails.
 const ATTEMPT_COUNT: usize = 3;
 
-/// Deadline for resolving all hosts. A lookup that is in progress at the deadline still completes.
+/// Deadline for repeating a query, and again for resolving all hosts. A query in progress still completes.
 const HOSTS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum number of concurrent lookups.
@@ -69,27 +70,67 @@ impl NameServers {
 /// A host and its address.
 pub(super) type FoundHost = (DnsHost, Result<IpAddr, LookupError>);
 
+/// The result of a lookup.
+pub(super) struct FoundHosts {
+    pub(super) hosts: Vec<FoundHost>,
+    /// See [`DnsAnswer::ttl_s`].
+    pub(super) ttl_s: Option<u32>,
+}
+
 /// Looks up the nodes, using `server` or else the system's resolver configuration. May block for many seconds.
 pub(super) fn look_up(
     subject: &DnsSubject,
     server: Option<SocketAddr>,
-) -> Result<Vec<FoundHost>, LookupError> {
+) -> Result<FoundHosts, LookupError> {
     let mut servers = NameServers::new(server.into_iter().collect());
-    match subject {
-        DnsSubject::Addresses(host) => {
-            let found = dns::hosts_of(&addresses_of(&host.name, &servers)?, host.port);
-            Ok(found.into_iter().map(|(host, ip)| (host, Ok(ip))).collect())
-        }
-        DnsSubject::Hosts(hosts) => Ok(find_hosts(hosts, &HashMap::new(), &servers)),
+    let answer = match subject {
+        DnsSubject::Addresses(host) => query_repeatedly(|transport| {
+            let mut answer = match transport {
+                Transport::Tcp => query_over_tcp(&servers, &host.name, RecordType::A)?,
+                Transport::Any => address_records(&host.name, &servers)?,
+            };
+            for (host, ip) in dns::hosts_of(&answer.addresses, host.port) {
+                answer.known.insert(host.name.clone(), vec![ip]);
+                answer.hosts.push(host);
+            }
+            Ok(answer)
+        })?,
+        DnsSubject::Hosts(hosts) => DnsAnswer {
+            hosts: hosts.clone(),
+            ..DnsAnswer::default()
+        },
         DnsSubject::Service { name } => {
             if servers.addresses.is_empty() {
                 servers = NameServers::new(system_servers()?);
             }
-            let answer = query(&servers, name, RecordType::SRV)?;
-            let count = answer.hosts.len().min(HOST_COUNT_MAX);
-            Ok(find_hosts(&answer.hosts[..count], &answer.known, &servers))
+            query_repeatedly(|transport| match transport {
+                Transport::Tcp => query_over_tcp(&servers, name, RecordType::SRV),
+                Transport::Any => query(&servers, name, RecordType::SRV),
+            })?
         }
-    }
+    };
+    let count = answer.hosts.len().min(HOST_COUNT_MAX);
+    Ok(FoundHosts {
+        hosts: find_hosts(&answer.hosts[..count], &answer.known, &servers),
+        ttl_s: answer.ttl_s,
+    })
+}
+
+/// Merges the answers to a repeated query, because each may be only a sample. Only the first query must succeed.
+fn query_repeatedly(
+    ask: impl Fn(Transport) -> Result<DnsAnswer, LookupError>,
+) -> Result<DnsAnswer, LookupError> {
+    let mut merged = ask(Transport::Any)?;
+    let until = Instant::now() + HOSTS_TIMEOUT;
+    merged.hosts = collect_hosts(merged.hosts, |transport| {
+        if Instant::now() >= until {
+            return None;
+        }
+        let answer = ask(transport).ok()?;
+        merged.known.extend(answer.known);
+        Some(answer.hosts)
+    });
+    Ok(merged)
 }
 
 /// Resolves the hosts whose addresses are not already `known`. The lookups run in parallel, because a name server that
@@ -146,27 +187,36 @@ fn find_part(
     hosts.map(|host| (host.clone(), find(host))).collect()
 }
 
+fn addresses_of(name: &str, servers: &NameServers) -> Result<Vec<IpAddr>, LookupError> {
+    Ok(address_records(name, servers)?.addresses)
+}
+
 /// Resolves a name using `servers`. If there are none, uses the system resolver, including its search
 /// list and `/etc/hosts`.
-fn addresses_of(name: &str, servers: &NameServers) -> Result<Vec<IpAddr>, LookupError> {
+fn address_records(name: &str, servers: &NameServers) -> Result<DnsAnswer, LookupError> {
+    let without_ttl = |addresses| DnsAnswer {
+        addresses,
+        ..DnsAnswer::default()
+    };
     if servers.addresses.is_empty() {
         return match dns_lookup::lookup_host(name) {
-            Ok(found) => Ok(found.collect()),
+            Ok(found) => Ok(without_ttl(found.collect())),
             Err(error) => match error.kind() {
-                NoData => after_no_data(name, &NameServers::new(system_servers()?), &error),
+                NoData => after_no_data(name, &NameServers::new(system_servers()?), &error)
+                    .map(without_ttl),
                 NoName => Err(LookupError::Answer(error.to_string())),
                 _ => Err(LookupError::Failure(error.to_string())),
             },
         };
     }
     if let Ok(ip) = name.parse() {
-        return Ok(vec![ip]);
+        return Ok(without_ttl(vec![ip]));
     }
-    let addresses = query(servers, name, RecordType::A)?.addresses;
-    if !addresses.is_empty() {
-        return Ok(addresses);
+    let answer = query(servers, name, RecordType::A)?;
+    if !answer.addresses.is_empty() {
+        return Ok(answer);
     }
-    Ok(query(servers, name, RecordType::AAAA)?.addresses)
+    query(servers, name, RecordType::AAAA)
 }
 
 /// Sends an A query directly to the name servers after the system resolver has reported "no data". That result is
@@ -240,6 +290,31 @@ fn query(servers: &NameServers, name: &str, kind: RecordType) -> Result<DnsAnswe
     Err(last)
 }
 
+/// Queries each of these servers, or else those of the system, once over TCP until one answers.
+fn query_over_tcp(
+    servers: &NameServers,
+    name: &str,
+    kind: RecordType,
+) -> Result<DnsAnswer, LookupError> {
+    let addresses = match &servers.addresses[..] {
+        [] => system_servers()?,
+        addresses => addresses.to_vec(),
+    };
+    let ask = |server| {
+        let id = query_id().ok()?;
+        let reply = query_tcp(server, &dns::question(id, name, kind, false).ok()?).ok()?;
+        dns::answer(&reply, id, name, kind).ok()
+    };
+    let answer = addresses.into_iter().find_map(ask);
+    answer.ok_or_else(|| LookupError::Failure("no answer over TCP".to_owned()))
+}
+
+fn query_id() -> io::Result<u16> {
+    let mut id = [0; 2];
+    getrandom::fill(&mut id).map_err(io::Error::other)?;
+    Ok(u16::from_ne_bytes(id))
+}
+
 #[derive(Debug, thiserror::Error)]
 enum QueryError {
     #[error(transparent)]
@@ -254,9 +329,7 @@ fn query_one(
     kind: RecordType,
     has_edns: bool,
 ) -> Result<DnsAnswer, QueryError> {
-    let mut id = [0; 2];
-    getrandom::fill(&mut id).map_err(io::Error::other)?;
-    let id = u16::from_ne_bytes(id);
+    let id = query_id()?;
     let question = dns::question(id, name, kind, has_edns).map_err(QueryError::Answer)?;
     let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),

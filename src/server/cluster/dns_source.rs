@@ -1,5 +1,6 @@
 //! Node list from DNS, looked up at startup, periodically, and on SIGHUP. A lookup that fails or returns too few nodes
-//! leaves the list unchanged. `crate::cluster::version` describes how daemons agree on the list's version.
+//! leaves the list unchanged. `crate::cluster::version` describes how daemons agree on the list's version, and
+//! `crate::cluster::dns_roster` when they drop a node that the records lack.
 //!
 //! The names can come from a file (`--cluster-dns-names`), such as the pod names of a StatefulSet. A node then stays on
 //! the list until its name is removed from the file, even while the name does not resolve. Otherwise clients would
@@ -13,13 +14,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::dns_client::{FoundHost, LookupError, look_up};
+use super::dns_client::{FoundHost, FoundHosts, LookupError, look_up};
 use super::node_lists::request_lists;
 use super::node_source::{CHECK_INTERVAL, NodeSource};
 use super::served_list::ServedList;
 use super::watched_file::WatchedFile;
 use crate::cluster::dns::{DnsHost, DnsSubject, parse_names};
-use crate::cluster::version::{is_listed, last_address, next_document};
+use crate::cluster::dns_roster::Roster;
+use crate::cluster::version::{is_listed, last_address, newest_list, next_document};
 use crate::cluster::{Node, NodeList};
 use crate::config::Config;
 use crate::config::cluster::ClusterConfig;
@@ -45,6 +47,8 @@ pub(super) struct DnsSource {
     /// Error of the last lookup, which is already logged.
     problem: Option<String>,
     next_lookup: Instant,
+    /// `None` until the first successful lookup, and always with a file of names.
+    roster: Option<Roster>,
 }
 
 impl DnsSource {
@@ -74,6 +78,7 @@ impl DnsSource {
             tls: config.tls.enabled,
             problem: None,
             next_lookup: Instant::now(),
+            roster: None,
         })
     }
 
@@ -94,12 +99,15 @@ impl DnsSource {
     /// A host that does not resolve keeps its last known address. A host without any known address is listed only if
     /// the names come from `--cluster-dns-names`, and [`is_listed`] is true for it.
     fn look_up(
-        &self,
+        &mut self,
         last: Option<&NodeList>,
         own: &Node,
+        now: Duration,
     ) -> Result<(NodeList, Option<String>), String> {
-        let mut found =
-            look_up(&self.subject, self.config.dns_server).map_err(|error| error.to_string())?;
+        let FoundHosts {
+            hosts: mut found,
+            ttl_s,
+        } = look_up(&self.subject, self.config.dns_server).map_err(|error| error.to_string())?;
         for (host, ip) in &mut found {
             // A host that is named by its IP address keeps that address.
             if host.name.parse::<IpAddr>().is_err() {
@@ -162,6 +170,18 @@ impl DnsSource {
                 self.config.nodes_min
             ));
         }
+        if self.names.is_none() {
+            let roster = (self.roster)
+                .get_or_insert_with(|| Roster::new(newest_list(last, &others), &nodes));
+            let had_absent = roster.absent_count() > 0;
+            nodes = roster.update(&nodes, ttl_s, now);
+            if !had_absent && roster.absent_count() > 0 {
+                log::info!(
+                    "cluster: DNS omits listed nodes, keeping them until further lookups confirm that they are gone  omitted={}",
+                    roster.absent_count()
+                );
+            }
+        }
         let now_unix_s = unix_us() / 1_000_000;
         let node_list = next_document(nodes, last, &others, now_unix_s);
         Ok((node_list.map_err(|error| error.to_string())?, problem))
@@ -181,13 +201,14 @@ impl NodeSource for DnsSource {
             Some(Err(error)) => log::error!("cluster: keeping the old names: {error}"),
         }
         if Instant::now() >= self.next_lookup {
-            let problem = match self.look_up(list.last.as_ref(), endpoint.node()) {
-                Ok((new, problem)) => {
-                    list.publish(new, endpoint);
-                    problem
-                }
-                Err(error) => Some(format!("no new list: {}: {error}", self.subject)),
-            };
+            let problem =
+                match self.look_up(list.last.as_ref(), endpoint.node(), shared.clock.uptime()) {
+                    Ok((new, problem)) => {
+                        list.publish(new, endpoint);
+                        problem
+                    }
+                    Err(error) => Some(format!("no new list: {}: {error}", self.subject)),
+                };
             // Log an error only when it first occurs or changes.
             if problem != self.problem
                 && let Some(problem) = &problem
