@@ -1,18 +1,22 @@
 //! `larder keys`, `dump` and `size` against a memcached that is in use.
 
 use std::collections::HashSet;
+use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::Server;
+use rustix::process::Signal;
+
 use crate::support::cli::{LARDER, command, larder, larder_fails, larder_json, larder_ok};
-use crate::support::process::{Running, test_timeout};
+use crate::support::process::{Running, test_timeout, wait_until};
 use crate::support::third_party::needs;
+use crate::support::{Client, Server};
 
 /// With keys of this length, the listing is several times larger than the socket buffers.
 const ITEM_COUNT: usize = 100_000;
@@ -90,6 +94,43 @@ fn a_stalled_reader_of_the_keys_does_not_keep_memcached_waiting() {
     output.read_to_string(&mut keys).expect("the other keys");
     assert_eq!(keys.lines().count(), ITEM_COUNT);
     assert!(stalled.wait().expect("an exit").success());
+}
+
+#[test]
+fn ctrl_z_stops_a_command_only_after_its_listing() {
+    needs!("memcached");
+    let server = filled_memcached();
+    let address = server.address().to_string();
+    let mut client = server.connect();
+    for (name, signal) in [
+        ("dump", Signal::TSTP),
+        ("keys", Signal::TTIN),
+        ("dump", Signal::TTOU),
+    ] {
+        let mut listing = command();
+        // Nobody reads the output, as in a pipeline that is already stopped.
+        listing.args(["-s", &address, name]).stdout(Stdio::piped());
+        let mut listing = Running::start(listing.process_group(0));
+        let state = format!("/proc/{}/stat", listing.id());
+        let is_listing = |client: &mut Client| {
+            client.send("stats conns\r\n");
+            let lines =
+                std::iter::from_fn(|| Some(client.line()).filter(|line| !line.starts_with("END")));
+            lines.filter(|line| line.contains("conn_watch")).count() > 0
+        };
+        assert!(wait_until(|| is_listing(&mut client)));
+        listing.signal(signal);
+        assert!(wait_until(
+            || fs::read_to_string(&state).is_ok_and(|it| it.contains(") T "))
+        ));
+        assert!(wait_until(|| !is_listing(&mut client)), "{name}");
+        read(&server, (0..ITEM_COUNT).step_by(100));
+
+        listing.signal(Signal::CONT);
+        let output = BufReader::new(listing.stdout.take().expect("a pipe"));
+        assert!(output.lines().count() >= ITEM_COUNT);
+        assert!(listing.wait().expect("an exit").success());
+    }
 }
 
 /// A relay to `server` that stops forwarding when a listing begins. The receiver then gets the link, to keep it open.

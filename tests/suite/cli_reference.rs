@@ -31,7 +31,7 @@ const PASSAGES: &[Passage] = &[
     },
     Passage {
         heading: "Risks of listing the keys of a memcached",
-        first_words: "Do not suspend the command",
+        first_words: "If the network fails while",
         paragraphs: 1,
     },
     Passage {

@@ -12,7 +12,7 @@ use crate::client::connection::reply_error;
 use crate::client::connection::server_clock::unix_now;
 use crate::client::key::{Key, key_prefix, shown, with_bytes};
 use crate::client::key_file::KeyTextFile;
-use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
+use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::archive::ListedItem;
 use crate::protocol::client::{Fields, Reply, is_key};
 use crate::report::figures::FigureKind;
@@ -49,8 +49,8 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
         context.print(long_line(&["MEMORY", "TTL", "IDLE", "CLASS"], "KEY"))?;
     }
     for node in context.nodes()? {
-        let mut output = KeyOutput::for_server(context, &node)?;
         let mut listing = KeyListing::begin(context, &node)?;
+        let mut output = KeyOutput::for_listing(&listing)?;
         let mut out = String::new();
         while left > 0
             && let Some(item) = listing.next()?
@@ -101,11 +101,10 @@ enum KeyOutput {
 }
 
 impl KeyOutput {
-    fn for_server(context: &CliContext, server: &Address) -> ClientResult<Self> {
-        let larder = context.ask(server, |connection| connection.stats_if_any(&[b"larder"]))?;
-        match larder.get("version") {
-            Some(_) => Ok(Self::Direct),
-            None => KeyTextFile::create().map(Self::Deferred),
+    fn for_listing(listing: &KeyListing) -> ClientResult<Self> {
+        match listing.can_pause() {
+            true => Ok(Self::Direct),
+            false => KeyTextFile::create().map(Self::Deferred),
         }
     }
 

@@ -38,9 +38,8 @@ use inspect::{clients, diagnosis, info, latency, monitor, size, stats, top};
 
 /// Help for the commands that need a complete listing.
 const STALLED_LISTING: &str = "\
-Do not suspend the command while it lists the keys of a memcached, which would then evict items that are in use. A \
-network failure has the same effect. Before 1.6.19, memcached stops serving in both cases, so run the command on that \
-server's host.";
+If the network fails while the command lists the keys of a memcached, that server evicts items that are in use. Before \
+1.6.19, it stops serving, so run the command on its host. Ctrl-Z is safe, because it waits for the end of the listing.";
 
 /// Help for the commands that read items as an observer.
 const STALE_ITEMS: &str = "\
@@ -287,8 +286,7 @@ That changes no value, no TTL and, from memcached 1.6, not the order of eviction
 and none is read from flash.
 
 Before memcached 1.6.26, the command lists only the newest cold items of each slab class, with `stats cachedump`, and \
-says if that makes the estimate less certain. From 1.6.26, it lists a random sample. Do not suspend that listing, \
-because memcached would then evict items that are in use.
+says if that makes the estimate less certain. From 1.6.26, it lists a random sample.
 
 {STALE_ITEMS}
 

@@ -4,8 +4,8 @@
 //! of its hash table (`hash`) is complete. larderd treats both alike.
 //!
 //! **A listing must be read promptly, or dropped.** During the hash walk, memcached cannot grow its hash table. While
-//! either walk waits for its reader, the LRU maintainer soon blocks too, so items that are in use get evicted. The
-//! version decides what else can go wrong:
+//! either walk waits for its reader, the LRU maintainer soon blocks too, so items that are in use get evicted. Ctrl-Z
+//! is therefore deferred until the listing is dropped. The version decides what else can go wrong:
 //!
 //! * Before 1.6.19, the hash walk holds an item lock while it waits for its reader, which soon stops all workers. A
 //!   listing of a remote server therefore causes a warning.
@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 use super::server_version::ServerVersion;
 use super::{reply_error, text};
 use crate::client::repl::interrupt::Interrupt;
+use crate::client::suspension::DeferredSuspension;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::archive::{ListedItem, listed};
 use crate::report::figures::Report;
@@ -55,6 +56,8 @@ pub(crate) struct KeyListing {
     drain_timeout: Duration,
     /// The server has no defect in closing, or the listing has ended.
     is_safe_to_close: bool,
+    /// `None` for larderd. As the last field, it lets the process stop only after the connection is closed.
+    suspension: Option<DeferredSuspension>,
 }
 
 impl KeyListing {
@@ -73,11 +76,19 @@ impl KeyListing {
             && is_remote(connection.local_address(), connection.peer_address())
         {
             context.warn(&format!(
-                "{server} is older than memcached 1.6.19, and stops serving if the network fails or this command is \
-                 suspended while it lists the keys; it is safer to run the command on that host"
+                "{server} is older than memcached 1.6.19, and stops serving if the network fails while this \
+                 command lists the keys; it is safer to run the command on that host"
             ));
         }
-        wait_for_other_listing(&mut connection, &stats, until)?;
+        let is_larderd = connection
+            .stats_if_any(&[b"larder"])?
+            .get("version")
+            .is_some();
+        let mut suspension = None;
+        if !is_larderd {
+            wait_for_other_listing(&mut connection, &stats, until)?;
+            suspension = Some(DeferredSuspension::begin());
+        }
 
         let walk = if is_in_hash_order { "hash" } else { "all" };
         let mut line = request(&mut connection, walk, until)?;
@@ -102,12 +113,18 @@ impl KeyListing {
                 } else {
                     Duration::MAX
                 },
+                suspension,
             })
         } else if line.starts_with(b"ERROR ") || is_busy(&line) {
             Err(ClientError::Refused(text(&line)))
         } else {
             Err(reply_error(&line))
         }
+    }
+
+    /// Whether the reader may wait for something else, such as a pager, without harming the server.
+    pub(crate) fn can_pause(&self) -> bool {
+        self.suspension.is_none()
     }
 
     /// The next item; `None` at the end.
@@ -175,7 +192,7 @@ fn wait_for_other_listing(
     until: Instant,
 ) -> ClientResult<()> {
     let is_crawling = |stats: &Report| stats.number("lru_crawler_running") > 0;
-    if !is_crawling(stats) || !connection.stats_if_any(&[b"larder"])?.0.is_empty() {
+    if !is_crawling(stats) {
         return Ok(());
     }
     // The reader of a listing has the same state as a watcher.
