@@ -48,7 +48,7 @@ fn a_login_works_over_the_text_protocol() {
         with(&["version"]);
         with(&["set", "k", "hello"]);
         assert_eq!(with(&["get", "k"]), "hello");
-        with(&["bench", "--requests", "10", "--keys", "10"]);
+        with(&["bench", "--yes", "--requests", "10", "--keys", "10"]);
         larder_fails(&address, &["get", "k"], 1, "use --user");
         let wrong = files.path("wrong");
         let guess = ["--user", "ann", "--password-file", &wrong, "version"];
@@ -80,6 +80,7 @@ fn a_login_works_over_the_binary_protocol() {
     }
     let bench = [
         "bench",
+        "--yes",
         "--protocol",
         "binary",
         "--requests",
@@ -250,6 +251,7 @@ fn commands_work_over_tls() {
             "--tls-ca",
             &ca,
             "bench",
+            "--yes",
             "--preload",
             "--verify",
             "--keys",

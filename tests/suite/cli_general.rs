@@ -53,6 +53,10 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
             // Runs until it is stopped, see `cluster_dev_runs_until_it_is_stopped`.
             continue;
         }
+        if example.starts_with("larder bench") {
+            // There is no terminal for the question.
+            example += " --yes";
+        }
         // In a cluster, this server may not own the keys. `cluster clean` would rightly doubt its --placement.
         if !example.starts_with("larder cluster") {
             store_items();
@@ -203,7 +207,7 @@ fn a_server_at_its_connection_limit_is_named_as_the_cause() {
             &["get", "k"][..],
             &["keys"],
             &["get", "k", "--binary"],
-            &["bench", "--requests", "10"],
+            &["bench", "--yes", "--requests", "10"],
         ] {
             larder_fails(&address, words, 4, "the server is at its connection limit");
         }
@@ -216,13 +220,13 @@ fn a_server_that_does_not_answer_causes_a_timeout() {
     let address = silent.local_addr().expect("an address").to_string();
     let words = ["version", "--timeout", "0.05"];
     larder_fails(&address, &words, 4, "no reply in time");
-    let words = ["bench", "--requests", "10", "--timeout", "0.05"];
+    let words = ["bench", "--yes", "--requests", "10", "--timeout", "0.05"];
     larder_fails(&address, &words, 4, "no reply in time");
 }
 
 #[track_caller]
 fn bench(server: &str, words: &[&str]) -> serde_json::Value {
-    let mut all = vec!["bench", "--json", "--verify"];
+    let mut all = vec!["bench", "--yes", "--json", "--verify"];
     all.extend_from_slice(words);
     serde_json::from_str(&larder_ok(server, &all)).expect("JSON")
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 
 use crate::support::Server;
-use crate::support::cli::{larder, larder_ok, shell_command};
+use crate::support::cli::{larder, larder_fails, larder_ok, shell_command};
 use crate::support::terminal::Terminal;
 use crate::support::third_party::needs;
 
@@ -99,45 +99,20 @@ fn bench_asks_before_it_writes_beside_other_items() {
 }
 
 #[test]
-fn bench_does_not_ask_a_script() {
-    needs!("script");
-    let server = Server::start(&[]);
-    larder_ok(&server.address().to_string(), &["set", "session", "1"]);
-    for words in [
-        "--yes",
-        "--json",
-        "< /dev/null",
-        "> /dev/null",
-        "2> /dev/null",
-    ] {
-        assert_eq!(bench(&server, words, ""), (false, Some(0)), "{words}");
-    }
-}
-
-#[test]
-fn only_a_bench_that_was_typed_waits_for_its_answer_without_a_timeout() {
+fn bench_fails_without_yes_if_nobody_can_be_asked() {
     needs!("script");
     let server = Server::start(&[]);
     let address = server.address().to_string();
     larder_ok(&address, &["set", "session", "1"]);
-    let command = format!("{} {SHORT_BENCH}", shell_command());
-    let start = |line: String| Terminal::run(&line, &[("LARDER_SERVER", &address)]);
-
-    // With job control, a shell starts its commands as it does at its prompt.
-    let mut typed = start(format!("set -m; {command}; exit $?"));
-    assert!(!typed.expect("[y/N] ").contains("Without an answer"));
-    typed.press("\r");
-    assert_eq!(typed.wait(), Some(1));
-
-    let mut background = start(format!("set -m; {command} & wait $!; echo END $?"));
-    assert!(!background.expect("END 0").contains("[y/N]"));
-    background.wait();
-
-    let unattended = [format!("{command}; exit $?"), format!("exec {command}")].map(start);
-    for mut terminal in unattended {
-        assert!(terminal.expect("[y/N] ").contains("Without an answer"));
-        assert_eq!(terminal.wait(), Some(0));
+    for words in ["< /dev/null", "2> /dev/null"] {
+        assert_eq!(bench(&server, words, "y"), (false, Some(2)), "{words}");
     }
+    for words in ["--json", "> /dev/null"] {
+        assert_eq!(bench(&server, words, ""), (true, Some(1)), "{words}");
+    }
+    larder_fails(&address, &["bench", "--preload", "--json"], 2, "--yes");
+    assert_eq!(server.connect().stat("cmd_set"), 1);
+    assert_eq!(bench(&server, "--yes < /dev/null", ""), (false, Some(0)));
 }
 
 #[test]

@@ -454,8 +454,7 @@ Without --rate, each connection sends its next request when a reply arrives (clo
 due at fixed times, and latency is measured from the time that a request was due (open loop).
 
 The test's items remain on the server and can evict real ones. Use --ttl, or a test server. If the server may hold \
-other items, the command asks first, unless you pass --json or redirect its input or output. In a script, it starts \
-after ten seconds without an answer.
+other items, the command asks first on a terminal, and otherwise fails without --yes.
 
 To compare with memtier_benchmark, give that program --distinct-client-seed and --randomize. Otherwise all its \
 connections request the same keys at the same time, which makes the server look faster than it is.

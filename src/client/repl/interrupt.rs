@@ -8,7 +8,6 @@ use std::io::{self, BufRead};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -62,19 +61,6 @@ impl Interrupt {
         self.wait_for_input(io::stdin())?;
         io::stdin().read_line(&mut line)?;
         Ok(line)
-    }
-
-    /// Whether [`Self::read_line`] has something to read within `timeout`. Fails on Ctrl-C.
-    pub(in crate::client) fn has_line_within(&self, timeout: Duration) -> ClientResult<bool> {
-        let deadline = Instant::now() + timeout;
-        let mut is_readable = false;
-        while !is_readable && Instant::now() < deadline {
-            is_readable = poll_input(io::stdin())?;
-            if self.is_set() {
-                return Err(ClientError::Interrupted);
-            }
-        }
-        Ok(is_readable)
     }
 
     /// Reads the rest of standard input.

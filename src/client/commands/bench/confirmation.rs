@@ -1,13 +1,6 @@
 //! The question before a load test writes to a server that may hold real items.
-//!
-//! A script inherits the terminal from which it was started, and nobody may be watching it. So only a command that was
-//! typed at a shell's prompt waits for its answer without a timeout.
 
 use std::io::{self, IsTerminal};
-use std::time::Duration;
-
-use rustix::process::{getpgrp, getpid, getsid};
-use rustix::termios::tcgetpgrp;
 
 use crate::client::connection::key_listing::{KeyListing, SAFE_CLOSE_SINCE};
 use crate::client::connection::server_version::ServerVersion;
@@ -15,56 +8,20 @@ use crate::client::loadgen::LoadSpec;
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult, ConnectOptions};
 use crate::protocol::client::ClientDialect;
 
-const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Who can answer a question.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum Audience {
-    /// Input or output is not for a person, or the command runs in the background.
-    Nobody,
-    /// The command has a terminal, but another program has started it, such as a script or `ssh -t`.
-    Unknown,
-    Person,
-}
-
-impl Audience {
-    fn of(context: &CliContext) -> Self {
-        let is_visible = context.is_terminal() && io::stderr().is_terminal();
-        let is_interactive = io::stdin().is_terminal() && is_visible && !context.json;
-        let is_in_background = tcgetpgrp(io::stdin()).is_ok_and(|group| group != getpgrp());
-        // An interactive shell gives each command a process group of its own, within the shell's session.
-        let is_job = getpgrp() == getpid() && getsid(None) != Ok(getpid());
-        if !is_interactive || is_in_background {
-            Self::Nobody
-        } else if is_job {
-            Self::Person
-        } else {
-            Self::Unknown
-        }
-    }
-}
-
-/// Fails if the user declines the test.
+/// Fails if the user declines the test, or cannot be asked.
 pub(super) fn ask_if_needed(context: &CliContext, spec: &LoadSpec) -> ClientResult<()> {
-    let audience = Audience::of(context);
-    if audience == Audience::Nobody || !may_hold_other_items(context, spec)? {
+    if !may_hold_other_items(context, spec)? {
         return Ok(());
     }
-    if audience == Audience::Unknown {
-        let timeout_s = QUESTION_TIMEOUT.as_secs();
-        context.print_status(&format!(
-            "Without an answer, the test starts in {timeout_s} seconds. --yes starts it at once."
-        ));
-    }
     let server = &spec.server;
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(ClientError::usage(format!(
+            "this test can evict the items of {server}: confirm with --yes, or use an empty server"
+        )));
+    }
     context.print_question(&format!(
         "This test can evict the items of {server}. Continue?"
     ))?;
-    let interrupt = &context.access.interrupt;
-    if audience == Audience::Unknown && !interrupt.has_line_within(QUESTION_TIMEOUT)? {
-        context.print_status("no answer");
-        return Ok(());
-    }
     if context.read_confirmation()? {
         Ok(())
     } else {
