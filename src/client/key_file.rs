@@ -177,8 +177,11 @@ impl KeyTextFile {
 }
 
 pub(super) fn create() -> ClientResult<BufWriter<File>> {
-    let file = tempfile::tempfile_in(directory()).map_err(failed)?;
-    Ok(BufWriter::new(file))
+    temporary_file().map(BufWriter::new).map_err(failed)
+}
+
+pub(super) fn temporary_file() -> io::Result<File> {
+    tempfile::tempfile_in(directory())
 }
 
 pub(super) fn rewind(writer: BufWriter<File>) -> ClientResult<BufReader<File>> {

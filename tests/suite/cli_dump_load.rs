@@ -142,7 +142,7 @@ fn stale_items_stay_stale_and_applications_renew_them() {
     let added = larder_json(&to_at, &["load", "--add", &path]);
     assert_eq!((&added["items"], &added["expired"]), (&1.into(), &2.into()));
     target.ask("ms k 1\r\nx\r\n", "HD\r\n");
-    larder_ok(&to_at, &["load", &path]);
+    larder_ok(&to_at, &["load", "--replace", &path]);
     target.ask("mg k v\r\nmg k v\r\n", "VA 1 X W\r\nv\r\nVA 1 Z X\r\nv\r\n");
     target.ask("mg YSBi b v\r\n", "VA 1 X W\r\nv\r\n");
     target.ask("mg a v\r\nmg new v\r\n", "VA 1\r\nw\r\nEN\r\n");
@@ -170,7 +170,7 @@ fn an_interrupted_dump_is_resumed() {
     let output = larder(&from_at, &["dump", "--resume", &path, "--json"], b"");
     let json: serde_json::Value = serde_json::from_slice(&output.stderr).expect("JSON");
     assert_eq!((&json["items"], &json["kept"]), (&0.into(), &303.into()));
-    larder_ok(&to_at, &load);
+    larder_ok(&to_at, &["load", "--add", &path]);
     assert_same(&items(&from), &items(&to));
 }
 
@@ -399,7 +399,7 @@ fn archives_compressed_by_gzip_are_loaded() {
     let address = to.address().to_string();
     larder_ok(&address, &["load", &archive]);
     assert_same(&items(&from), &items(&to));
-    let output = larder(&address, &["load"], &bytes);
+    let output = larder(&address, &["load", "--replace"], &bytes);
     assert!(output.status.success(), "{output:?}");
 
     let cut = path("cut.gz");
@@ -691,7 +691,7 @@ fn load_distributes_items_by_the_placement_of_the_client() {
         3004
     );
     assert_eq!(
-        larder_json(&address, &["load", &path("owned")])["items"],
+        larder_json(&address, &["load", "--replace", &path("owned")])["items"],
         3003
     );
     assert_same(&all, &items(&to));
@@ -748,7 +748,7 @@ fn load_reports_rejected_and_expired_items() {
     let archive = [
         &b"ms a 1\r\nv\r\nms large 5000 F1\r\n"[..],
         &large,
-        b"\r\nms gone 1 T1000000\r\nv\r\nms b 1\r\nv\r\nmn\r\n",
+        b"\r\nms gone 1 T10000000\r\nv\r\nms b 1\r\nv\r\nmn\r\n",
     ]
     .concat();
     let output = larder(&address, &["load", "--json"], &archive);
@@ -768,6 +768,177 @@ fn files_of_memcached_tool_are_loaded_and_their_missing_end_is_reported() {
     let words = ["load", path_text(file.path())];
     larder_fails(&address, &words, 5, "memcached-tool");
     assert_eq!(larder_ok(&address, &["get", "b"]), "w");
+}
+
+/// Loads `archive` from a pipe. Returns the exit code, the summary and the messages.
+fn load(
+    server: &Server,
+    options: &[&str],
+    archive: impl AsRef<[u8]>,
+) -> (Option<i32>, serde_json::Value, String) {
+    let words = [&["load", "--json"], options].concat();
+    let output = larder(&server.address().to_string(), &words, archive.as_ref());
+    let summary = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+    (output.status.code(), summary, errors)
+}
+
+/// Servers that differ in their CAS values and in what a refused write does.
+fn load_targets() -> [Server; 5] {
+    [
+        Server::start(&[]),
+        Server::start(&["-C"]),
+        Server::memcached(&[]),
+        Server::memcached(&["-C"]),
+        Server::memcached(&["-M"]),
+    ]
+}
+
+#[test]
+fn load_keeps_existing_items_unless_it_may_replace_them() {
+    needs!("memcached");
+    let archive = "ms a 3\r\nold\r\nms b 3 I\r\nold\r\nms a 3\r\nold\r\nms c 3 I\r\nold\r\nmn\r\n";
+    let oversized = format!("ms a 2000000\r\n{}\r\nmn\r\n", "x".repeat(2_000_000));
+    for server in load_targets() {
+        let mut client = server.connect();
+        client.ask("ms a 3\r\nnew\r\nms b 3\r\nnew\r\n", "HD\r\nHD\r\n");
+        let (code, summary, errors) = load(&server, &[], archive);
+        assert_eq!(code, Some(1), "{errors}");
+        assert!(errors.contains("--replace"), "{errors}");
+        assert_eq!(
+            (&summary["items"], &summary["present"]),
+            (&1.into(), &3.into())
+        );
+        assert_eq!(load(&server, &["--add"], archive).0, Some(0));
+        assert_eq!(load(&server, &[], &oversized).1["refused"], 1);
+        client.ask("mg a v\r\nmg b v\r\n", "VA 3\r\nnew\r\n".repeat(2));
+        client.ask("mg c v\r\n", "VA 3 X W\r\nold\r\n");
+        assert_eq!(load(&server, &["--replace"], archive).0, Some(0));
+        client.ask("mg a v\r\n", "VA 3\r\nold\r\n");
+    }
+}
+
+#[test]
+fn the_last_record_of_a_key_wins_in_an_empty_server() {
+    needs!("memcached");
+    // Keys repeat within a batch, in the next one and much later. Some records are stale.
+    let mut archive = String::new();
+    let mut expected = BTreeMap::new();
+    for number in 0..8000_usize {
+        let key = number % [7, 900, 3001][number % 3];
+        let (flag, mark) = match number % 1013 {
+            0..3 if number > 4000 => (" I", " X W"),
+            _ => ("", ""),
+        };
+        archive.push_str(&format!("ms k{key} 4{flag}\r\n{number:04}\r\n"));
+        expected.insert(
+            format!("mg k{key} v\r\n"),
+            format!("VA 4{mark}\r\n{number:04}\r\n"),
+        );
+    }
+    archive.push_str("mn\r\n");
+    let outgrown = format!(
+        "ms a 1\r\nv\r\nms a 2000000\r\n{}\r\nmn\r\n",
+        "x".repeat(2_000_000)
+    );
+    for server in load_targets() {
+        let (code, summary, errors) = load(&server, &[], &archive);
+        assert_eq!(
+            (code, &summary["items"]),
+            (Some(0), &8000.into()),
+            "{errors}"
+        );
+        server.connect().ask_all(expected.clone().into_iter());
+        assert_eq!(load(&server, &[], &outgrown).0, Some(1));
+        server.connect().ask("mg a v\r\n", "EN\r\n");
+    }
+}
+
+#[test]
+fn a_repeated_key_does_not_overwrite_what_a_client_has_stored_meanwhile() {
+    let server = Server::start(&[]);
+    let mut load = command();
+    load.args(["-s", &server.address().to_string(), "load"]);
+    let mut load = Running::start(
+        load.stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null()),
+    );
+    let mut pipe = load.stdin.take().expect("a pipe");
+    for number in 0..3000 {
+        write!(pipe, "ms k{number} 3\r\nold\r\n").expect("a reader");
+    }
+    let mut client = server.connect();
+    client.await_stat("curr_items", |count| count >= 1000);
+    client.ask("ms k0 3\r\nnew\r\nms k1 3\r\nnew\r\n", "HD\r\nHD\r\n");
+    write!(pipe, "ms k0 3\r\nold\r\nms k1 3 I\r\nold\r\nmn\r\n").expect("a reader");
+    drop(pipe);
+    assert_eq!(load.wait().expect("an exit status").code(), Some(1));
+    client.ask("mg k0 v\r\nmg k1 v\r\n", "VA 3\r\nnew\r\n".repeat(2));
+}
+
+#[test]
+fn joined_archives_are_loaded_and_resumed_whole() {
+    let from = Server::start(&[]);
+    let address = from.address().to_string();
+    for key in ["a", "b", "c"] {
+        larder_ok(&address, &["set", key, "v"]);
+    }
+    for format in [&[][..], &["--gzip"]] {
+        let dump = |prefix| {
+            larder(
+                &address,
+                &[&["dump", "--prefix", prefix], format].concat(),
+                b"",
+            )
+            .stdout
+        };
+        let joined = [dump("a"), dump("none"), dump("b")].concat();
+        let (code, summary, _) = load(&Server::start(&[]), &[], &joined);
+        assert_eq!((code, &summary["items"]), (Some(0), &2.into()));
+        for rest in [&dump("c")[..8], b"something else\n"] {
+            let (code, summary, _) = load(&Server::start(&[]), &[], [&joined, rest].concat());
+            assert_eq!((code, &summary["items"]), (Some(5), &2.into()));
+        }
+
+        let file = text_file("");
+        fs::write(file.path(), joined).expect("a file");
+        let path = path_text(file.path());
+        larder_ok(
+            &address,
+            &[&["dump", "--resume", "--prefix", "c", path], format].concat(),
+        );
+        let to = Server::start(&[]);
+        assert_eq!(
+            larder_json(&to.address().to_string(), &["load", path])["items"],
+            3
+        );
+    }
+}
+
+#[test]
+fn a_text_dump_is_stored_as_a_server_would_and_its_losses_are_reported() {
+    let server = Server::start(&["-I", "2k"]);
+    let dump = format!(
+        "Dumping memcache contents\n  Number of buckets: 1\nDumping bucket 1 - 3 total items\n\
+         add old 0 1518017432 1\r\nv\r\nadd large 0 0 5000\r\n{}\r\n\r\nset session 0 3600 1\r\nv\r\n\n",
+        "x".repeat(5000)
+    );
+    let (code, summary, errors) = load(&server, &[], &dump);
+    assert_eq!(code, Some(5));
+    for name in ["items", "expired", "refused"] {
+        assert_eq!(summary[name], 1, "{summary}");
+    }
+    assert!(
+        errors.contains("too large") && errors.contains("text dump"),
+        "{errors}"
+    );
+    let item = larder_json(&server.address().to_string(), &["inspect", "session"]);
+    assert!(
+        (3000..=3600).contains(&item["ttl_s"].as_u64().expect("a TTL")),
+        "{item}"
+    );
+    assert_eq!(load(&server, &[], &dump).0, Some(1));
 }
 
 #[test]

@@ -330,21 +330,24 @@ Examples:
     Dump(dump::Dump),
     /// Restore items from a file or from standard input
     #[command(after_help = "\
-Archives from `memcached-tool dump` are loaded too, but the command then reports an error, because they have no end \
-marker.
+Existing items are kept, and the exit code is then 1. Pass --add to accept that, or --replace to overwrite them. If the \
+archive has a key twice, the later entry wins, except with --add. To recognize such keys, a load without either option \
+needs 16 bytes per item in a temporary file, as described for dump, and up to 112 once it finds an existing key.
+
+The input can be several archives in a row, either all compressed or none. Text dumps, as from `memcached-tool dump`, \
+are loaded too, but the exit code is then 5, because they have no end marker.
 
 With several servers or --cluster, name your client library with --placement. Each item goes to the server that this \
 library hashes it to. All servers must be reachable when the load starts.
 
 An archive can be compressed with gzip. Such a file is verified first, and nothing is stored if it is damaged. A pipe \
 can only be verified after its items are stored. If an archive is truncated, the readable items are stored and the \
-command fails. \
---add skips the items that the archive marks as stale.
+command fails.
 
 Examples:
-  larder load items.larder
-  larder dump | larder load --json
-  larder load items.larder --cluster --placement ketama-weighted")]
+  larder load --add items.larder
+  larder dump | larder load --replace --json
+  larder load --add items.larder --cluster --placement ketama-weighted")]
     Load(load::LoadArgs),
     /// Make larderd write a snapshot, and wait until it is complete
     #[command(after_help = "\

@@ -53,7 +53,7 @@ pub struct Record {
     /// The item was stored with a base64 key.
     pub binary: bool,
     pub flags: u32,
-    /// Unix time, or 0 if the item never expires.
+    /// Unix time, or 0 if the item never expires. As in a request, a number of up to 30 days is a TTL.
     pub expires: u64,
     /// The item is marked stale. This is written as the `I` flag.
     pub stale: bool,
@@ -102,6 +102,18 @@ pub fn push_record(out: &mut Vec<u8>, record: &Record, more: &[u8]) {
     }
     out.extend_from_slice(more);
     out.extend_from_slice(b"\r\n");
+}
+
+/// Writes the command line of a classic `add`, which cannot have a binary key. The caller appends the value and CRLF.
+pub fn push_text_add(out: &mut Vec<u8>, record: &Record) {
+    out.extend_from_slice(b"add ");
+    out.extend_from_slice(&record.key);
+    let expires = record.expires.min(EXPIRES_MAX);
+    for number in [u64::from(record.flags), expires, record.size as u64] {
+        out.push(b' ');
+        push(out, number);
+    }
+    out.extend_from_slice(LINE_END);
 }
 
 /// Writes an `md` request that marks a restored item stale. A separate request is needed because the `I` flag of `ms`

@@ -1,11 +1,12 @@
 //! Commands that save and restore items.
 //!
-//! `dump.rs` and `load.rs` stream items to and from an archive over an ordinary connection, so they also work with
+//! `dump.rs` and `load/` stream items to and from an archive over an ordinary connection, so they also work with
 //! memcached. `snapshot.rs` only asks larderd to write its own snapshot file. Start reading at `dump.rs`.
 
 mod checksum;
 pub(super) mod dump;
 mod encoding;
 pub(super) mod load;
+mod reader;
 mod resume;
 pub(super) mod snapshot;
