@@ -12,7 +12,8 @@
 -- * It cannot use TLS or authentication toward the nodes, and would store a client's password as an item.
 -- * `cas` and locks do not work, because each zone decides on its own.
 -- * You must send `flush_all` to the nodes directly.
--- * There is no resync. After a node has hung, restarted or joined a zone, flush it and refill it from the other zone:
+-- * There is no resync. After a node has hung, restarted or joined a zone, flush it. To refill it from the other
+--   zone, hold the application's requests and jobs, because the load would undo their deletes:
 --
 --     larder -s 10.0.0.1:11211 flush --yes
 --     larder -s 10.0.0.3:11211,10.0.0.4:11211 dump |

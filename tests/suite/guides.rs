@@ -6,6 +6,7 @@
 mod backups;
 mod beside_memcached;
 mod failover;
+mod migration;
 mod pair;
 mod security;
 mod site;

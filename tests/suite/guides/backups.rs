@@ -14,7 +14,7 @@ use crate::support::third_party::{needs, run};
 const PAGE: &str = "docs/persistence.md";
 
 /// Starts servers that all list each other.
-fn start_cluster(count: usize) -> Vec<Server> {
+pub(super) fn start_cluster(count: usize) -> Vec<Server> {
     let servers: Vec<Server> = (0..count).map(|_| Server::start(&[])).collect();
     let nodes = servers.iter().map(|server| {
         let address = server.address();
