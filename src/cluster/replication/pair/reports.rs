@@ -35,7 +35,7 @@ pub(super) enum Stale {
     PrimaryHasLeft,
 }
 
-/// A time in which everything has said that the primary is serving.
+/// A time in which everything has said that the primary is serving. A doubt ends it, and the next report begins another.
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     since: Duration,
@@ -52,6 +52,8 @@ pub(super) struct Reports {
     down_since: Option<Duration>,
     /// The last such report, until [`Self::take_failback`] has seen its outage end.
     down_at: Option<Duration>,
+    /// At the last contact, the primary needed none of the replicas, and they have not been dropped since.
+    may_become_stale: bool,
     watch: Option<Watch>,
 }
 
@@ -59,8 +61,9 @@ impl Reports {
     pub(super) fn note(&mut self, is_peer_up: bool, now: Duration) {
         if is_peer_up {
             self.end_watch_after_gap(now);
-            if let Some(watch) = &mut self.watch {
-                watch.confirmed_at = now;
+            match &mut self.watch {
+                Some(watch) => watch.confirmed_at = now,
+                None => self.begin_watch(now),
             }
             self.up_at = Some(now);
             self.down_since = None;
@@ -74,7 +77,12 @@ impl Reports {
     /// Must be called when a standby has answered its primary. The replicas can become stale only if the primary needs
     /// none of them.
     pub(super) fn note_contact(&mut self, is_primary_complete: bool, now: Duration) {
-        self.watch = is_primary_complete.then_some(Watch {
+        self.may_become_stale = is_primary_complete;
+        self.begin_watch(now);
+    }
+
+    fn begin_watch(&mut self, now: Duration) {
+        self.watch = self.may_become_stale.then_some(Watch {
             since: now,
             confirmed_at: now,
             outcome: Stale::LinkIsDown,
@@ -101,6 +109,7 @@ impl Reports {
 
     /// Makes a standby keep its replicas until the next contact.
     pub(super) const fn keep_replicas(&mut self) {
+        self.may_become_stale = false;
         self.watch = None;
     }
 
@@ -117,6 +126,7 @@ impl Reports {
         let watch = self
             .watch
             .take_if(|watch| now >= watch.since + WATCH_TIME)?;
+        self.may_become_stale = false;
         Some(watch.outcome)
     }
 

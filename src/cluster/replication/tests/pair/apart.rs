@@ -132,7 +132,7 @@ fn a_restart_after_a_link_failure_does_not_undo_its_deletions() {
 }
 
 #[test]
-fn one_doubt_makes_the_standby_keep_its_replicas_until_the_next_contact() {
+fn a_doubt_only_restarts_the_ten_seconds() {
     let doubts: [fn(&mut Deployment); 3] = [
         |pair| pair.balancers[0].fail_over(),
         |pair| pair.send_to(STANDBY, Command::Get(0)),
@@ -147,8 +147,12 @@ fn one_doubt_makes_the_standby_keep_its_replicas_until_the_next_contact() {
         pair.break_link(false);
         pair.run(8000);
         doubt(&mut pair);
-        pair.run(30_000);
+        pair.run(9800);
         assert!(has_replicas(&pair), "doubt {number}");
+        // A load balancer takes three seconds to fail back.
+        pair.ledger.expect_misses();
+        pair.run(4000);
+        assert!(!has_replicas(&pair), "doubt {number}");
         pair.heal();
         pair.settle();
         pair.break_link(false);
