@@ -23,7 +23,7 @@ pub(super) fn write(page: &mut Page, report: &PairReport) {
         Gauge "larder_pair_replicas" "Replicas that this node holds for its peer." = report.replicas.count;
         Counter "larder_pair_replicas_evicted_total" "Replicas evicted to free memory." = report.replicas.evicted;
         Counter "larder_pair_skipped_total" "Values that could not be replicated." = report.skipped;
-        Counter "larder_pair_lost_tombstones_total" "Deletions and flushes that the primary will never receive, because too many accumulated while it was unreachable." = counters.lost_tombstones;
+        Counter "larder_pair_lost_tombstones_total" "Deletions and flushes that the standby had no room to record, so that the primary discards its items and recovers them." = counters.lost_tombstones;
         Counter "larder_pair_overflows_total" "Times that the dirty set (the list of undelivered changes) overflowed, which costs a scan of the items." = counters.overflows;
         Counter "larder_pair_conflicts_total" "Items deleted because clients changed their key on both nodes." = counters.conflicts;
         Counter "larder_pair_resyncs_total" "Resyncs, in which the primary sends all items to the standby." = counters.resyncs;

@@ -407,7 +407,7 @@ pub(crate) const PAIR: List = List {
         "item_size_max" "" "item size limit (-I)";
         "admin_reach" "" "where the admin listener accepts health checks: network, loopback or none";
         "skipped" "" "times that a value was not replicated because it is larger than 1 MiB";
-        "lost_tombstones" "" "deletions and flushes that the primary will never receive, because too many accumulated while it was unreachable";
+        "lost_tombstones" "" "deletions and flushes that the standby had no room to record, so that the primary discards its items and recovers them";
     },
     ..LIST
 };

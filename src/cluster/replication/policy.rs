@@ -79,8 +79,7 @@ impl Policy {
             | R::PairReconnects
             | R::PairDelivers
             | R::PairStaysReady
-            | R::PairOutdates
-            | R::PairInfersConflicts => self.role == Some(PairRole::Standby),
+            | R::PairOutdates => self.role == Some(PairRole::Standby),
         }
     }
 
@@ -135,8 +134,6 @@ pub(super) enum ModeRule {
     /// A file of release 0.6.0 is also outdated if the primary has received changes from the standby since it was
     /// saved.
     PairOutdates,
-    /// A write that a standby's full dirty set did not record still conflicts with a change from the primary.
-    PairInfersConflicts,
     /// The writes of a failover replace those that the primary took just before it.
     PairOrders,
     /// A file is outdated unless it names the standby's last session, whatever the clock says.
@@ -180,6 +177,8 @@ pub enum Safeguard {
     Vouch,
     /// A change that a scan has inferred yields to a recorded one.
     WeakInferred,
+    /// A replica node that cannot deliver a change makes the primary discard its items.
+    ReportsLoss,
     /// A scan follows an overflow.
     Scan,
     /// A resync takes the place of a catch-up if an unrecorded change has left no item, or its item may have expired.
@@ -214,6 +213,8 @@ pub enum Safeguard {
     AwaitsPeers,
     /// A key that clients have changed on both nodes is deleted.
     Conflict,
+    /// A write that the replica node's full dirty set did not record still conflicts with a change from the primary.
+    InfersConflicts,
     /// A request that arrives after a newer one is ignored.
     Order,
     /// A replaced host that returns is refused. Otherwise its resync undoes everything that its successor has done.

@@ -85,7 +85,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
             }
             drop(primary);
             let replica = peering.replica.lock();
-            replica.outbox.is_empty(&self.stripes, link(Role::Replica))
+            !replica.has_loss() && replica.outbox.is_empty(&self.stripes, link(Role::Replica))
         })
     }
 

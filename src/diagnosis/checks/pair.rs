@@ -60,7 +60,7 @@ pub(super) fn pair(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         report_limits(primary, standby, out);
         report_shortfall(pair, primary, standby, out);
     }
-    report_losses(pair, out);
+    report_skipped(pair, out);
     if out.diagnoses.len() > diagnoses_before {
         return;
     }
@@ -325,14 +325,7 @@ fn report_shortfall(
     }
 }
 
-fn report_losses(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
-    let lost = pair.total(|node| node.lost_tombstones);
-    if lost > 0 {
-        let lost = count(lost);
-        report! { out, Warning; "{lost} deletions since startup could not be kept for the primary while it was away";
-        "if the primary still has its items, deleted keys such as ended sessions come back";
-        "start the primary empty, without its memory file or snapshot, so that it recovers from the standby. If it is already back, and stale values are worse than losing every item, run `larder flush`" }
-    }
+fn report_skipped(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
     let skipped = pair.total(|node| node.skipped);
     if skipped > 0 {
         let skipped = count(skipped);

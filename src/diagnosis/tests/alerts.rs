@@ -136,7 +136,6 @@ fn pair_metrics(alert: &str, value: u64) -> ServerMetrics {
         "LarderPairItemSizeDiffers" => {
             (line("member:standby:item_size_max", (1 + value) << 20), &[])
         }
-        "LarderPairLostTombstones" => (line("member:standby:lost_tombstones", value), &[]),
         other => panic!("no metrics for {other}"),
     };
     super::pair::metrics(&[&[measured.as_str()], others].concat())
@@ -149,7 +148,6 @@ fn replication_metrics(alert: &str, value: u64) -> ServerMetrics {
         "LarderCopiesMisplaced" => "copies_misplaced cart:=dalli",
         "LarderCopiesUnmatched" => "copies_unmatched cart:=dalli",
         "LarderCopiesUnlisted" => "copies_membership not-listed",
-        "LarderCopiesLostTombstones" => &format!("copies_lost_tombstones {value}"),
         other => return pair_metrics(other, value),
     };
     super::replication::metrics((value > 0).then_some(line).as_slice())

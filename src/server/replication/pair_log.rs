@@ -48,21 +48,28 @@ pub(super) struct PairLog {
 }
 
 impl PairLog {
-    /// Logs what has changed. May be called at any rate, and does nothing without `--pair`.
+    /// Logs what has changed. May be called at any rate. Without `--pair`, only discarded items are logged.
     pub(super) fn update(&mut self, shared: &Shared) {
         let now = shared.clock.uptime();
         if now < self.next_check {
             return;
         }
         self.next_check = now + CHECK_INTERVAL;
-        let Some(status) = shared.pair_status() else {
-            return;
-        };
         if let Some(replication) = shared.replication() {
-            for warning in self.check_drops(replication.engine.counters()) {
+            let counters = replication.engine.counters();
+            if counters.discards_after_loss > self.counters.discards_after_loss {
+                log::warn!(
+                    "replication: discarding items and recovering them from their replicas, because the failover node \
+                     could not record all changes of an outage"
+                );
+            }
+            for warning in self.check_drops(counters) {
                 log::warn!("pair: {warning}");
             }
         }
+        let Some(status) = shared.pair_status() else {
+            return;
+        };
         let replica_count = shared.store.replica_stats().count;
         for (level, message) in self.observe(&status, replica_count, now) {
             log::log!(level, "pair: {message}");

@@ -282,7 +282,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "copies_lost_tombstones",
-                "deletions and flushes that this node could not deliver, because too many accumulated while the primary was unreachable",
+                "deletions and flushes that this node had no room to record, so that their primary discards its items and recovers them",
             ),
             (
                 "copies_overflows",

@@ -12,7 +12,7 @@
 //! prefixes were flushed in that time, it resends all keys. A pair needs no such scan.
 //!
 //! A node queues up to 4,096 undelivered flushes for a peer. If the queue of a primary overflows, a full resync
-//! follows. If that of a replica node overflows, further flushes are lost and counted as lost tombstones. A node that
+//! follows. If that of a replica node overflows, the primary discards its items and recovers them. A node that
 //! falls behind in freeing the flushed items makes replication wait.
 
 use serde::{Deserialize, Serialize};

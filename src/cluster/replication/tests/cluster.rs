@@ -277,8 +277,10 @@ impl Cluster {
             return;
         } else if !self.nodes[node].rules.contains(&link.rule) {
             Limitation::MissingRule
-        } else if self.nodes[node].has_overflowed(&self.layout.keys[key]) {
-            Limitation::Overflow
+        } else if !self.nodes[node].has_list
+            && self.nodes[node].has_overflowed(&self.layout.keys[key])
+        {
+            Limitation::OverflowWithoutList
         } else {
             return;
         };

@@ -110,6 +110,9 @@ fn an_old_value_does_not_outlive_a_short_one_for_which_the_dirty_set_had_no_room
             }
             heal_later(cluster);
             cluster.expect_on_both(0, None);
+            if cluster.network.discard_count > 0 {
+                cluster.fail("the primary has discarded its items".to_owned());
+            }
         });
     }
 }

@@ -53,6 +53,8 @@ pub(super) struct Network {
     pub(super) has_stranger: bool,
     /// The time that a message takes in [`Cluster::run`].
     pub(super) latency_ms: u64,
+    /// How often a primary has discarded the items of a link, because the replica node had lost changes.
+    pub(super) discard_count: usize,
 }
 
 impl Network {
@@ -63,6 +65,7 @@ impl Network {
             is_refusing: false,
             has_stranger: false,
             latency_ms: 1,
+            discard_count: 0,
         }
     }
 
@@ -230,8 +233,19 @@ impl Cluster {
         };
         let lacks_rule = matches!(reply, Some(Reply::NoSuchRule));
         let primary = &self.nodes[ends.primary];
+        let discard_count = || primary.engine().counters().discards_after_loss;
+        let before = discard_count();
         let pace =
             (primary.engine()).take_reply(outgoing, request, reply.ok_or(failure), &primary.store);
+        if discard_count() > before {
+            self.log(format_args!(
+                "  link {link}: the primary discards its items"
+            ));
+            self.network.discard_count += 1;
+            for key in self.layout.keys_of(link) {
+                self.nodes[ends.primary].baseline.remove(&key);
+            }
+        }
         if lacks_rule {
             // This node has learned that the primary of the opposite link does not replicate.
             let is_opposite = |other: &Link| {

@@ -228,7 +228,9 @@ impl SimulatedNode {
             let role = Role::Replica;
             let id = LinkId { peering, role };
             let replica: &Replica<_> = &links.peerings[peering].replica.lock();
-            replica.is_peer_complete() && replica.outbox.is_empty(&engine.stripes, id)
+            replica.is_peer_complete()
+                && !replica.has_loss()
+                && replica.outbox.is_empty(&engine.stripes, id)
         })
     }
 

@@ -23,8 +23,8 @@ pub(super) enum Limitation {
     LostChange,
     /// The change was made on the replica node while one of the nodes lacked the rule.
     MissingRule,
-    /// The change was made on the replica node while its dirty set was full.
-    Overflow,
+    /// The change was made on a replica node without a node list, while its dirty set was full.
+    OverflowWithoutList,
     /// The primary has loaded the value from a snapshot.
     Snapshot,
     /// A standby has loaded the value from a file, or has promoted it.

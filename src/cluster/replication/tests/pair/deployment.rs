@@ -161,12 +161,16 @@ impl Deployment {
         self.poll_balancers();
         let has_request = self.dice.chance(self.traffic_percent);
         let request_step = self.dice.below(3);
+        let discard_count = self.cluster.network.discard_count;
         for step in 0..3 {
             if has_request && step == request_step {
                 self.send_random_command();
             }
             self.advance_link(PRIMARY);
             self.advance_link(STANDBY);
+        }
+        if self.cluster.network.discard_count > discard_count {
+            self.ledger.expect_misses();
         }
         if self.needs_service {
             self.check_service();
@@ -292,10 +296,8 @@ impl Deployment {
         self.send_to(self.balancers[balancer].target(), command);
     }
 
-    /// After an overflow, an item can be the only trace of its change. Evicting that is a documented limitation.
     fn evict(&mut self, node: usize, key: usize) {
-        let state = &self.cluster.nodes[node];
-        if state.is_running() && !state.has_overflowed(&self.cluster.layout.keys[key]) {
+        if self.cluster.nodes[node].is_running() {
             self.cluster.evict(node, key);
             self.ledger.evict(key);
         }

@@ -38,6 +38,20 @@ impl Outages {
     pub(in super::super) fn new(seed: u64) -> Self {
         let mut dice = Dice::new(seed);
         let limits = pair_limits(dice.pick(&[12, 100]));
+        Self::with_limits(limits, dice)
+    }
+
+    /// A history whose outages outlast the standby's room for deletions and flushes.
+    pub(in super::super) fn with_losses(seed: u64) -> Self {
+        let limits = Limits {
+            tombstone_factor: 1,
+            flush_count: 2,
+            ..pair_limits(12)
+        };
+        Self::with_limits(limits, Dice::new(seed))
+    }
+
+    fn with_limits(limits: Limits, mut dice: Dice) -> Self {
         let mut pair = Deployment::new(dice.pick(&[6, 20]), limits, dice, None);
         pair.traffic_percent = pair.dice.pick(&[3, 20, 60]);
         pair.reporting = pair.dice.pick(&[

@@ -1,7 +1,7 @@
 //! For each rule that is specific to pairs, a history that ends in a violation without it.
 
-use super::super::super::CopyState;
 use super::super::super::policy::ModeRule;
+use super::super::super::{CopyState, Safeguard};
 use super::super::Dice;
 use super::super::cluster::Exit;
 use super::super::node::{Omission, Origin};
@@ -85,7 +85,7 @@ fn a_flush_during_a_hang_covers_the_undelivered_and_the_queued_writes_of_the_pri
 #[test]
 fn a_queued_request_does_not_overwrite_a_write_for_which_the_dirty_set_had_no_room() {
     const KEY_COUNT: usize = 40;
-    assert_needs(ModeRule::PairInfersConflicts, KEY_COUNT, |pair| {
+    assert_needs(Safeguard::InfersConflicts, KEY_COUNT, |pair| {
         pair.hang(PRIMARY);
         pair.send(Command::Set(KEY_COUNT - 1));
         pair.await_failover();

@@ -1,0 +1,95 @@
+//! Histories in which a replica node has no room for a change, or loses its only trace.
+
+use std::rc::Rc;
+
+use super::super::{FileKind, Limits, Safeguard};
+use super::cluster::{Cluster, Exit, small_limits};
+use super::layout::Layout;
+use super::node::{Omission, Origin};
+
+const MEMORY_FILE: Exit = Exit::Saving(FileKind::Memory);
+
+/// Node 0 is the primary of the keys 0 to 4, and has been cut off. Node 1 has filled its dirty set with the first two.
+fn full_sets(omitted: Option<Omission>) -> [Cluster; 2] {
+    let limits = Limits {
+        tombstone_factor: 1,
+        flush_count: 1,
+        ..small_limits()
+    };
+    [Layout::pair(5), Layout::new(2, 1, 5)].map(|layout| {
+        let mut cluster = Cluster::new(Rc::new(layout), limits, omitted);
+        for key in 0..cluster.layout.keys.len() {
+            cluster.converge();
+            cluster.set(cluster.layout.ends_of(key).primary, key);
+        }
+        cluster.converge();
+        cluster.partition(0, 1);
+        cluster.wait(400);
+        cluster.set(1, 0);
+        cluster.set(1, 1);
+        cluster
+    })
+}
+
+#[test]
+fn a_lost_change_makes_the_primary_recover_the_keys_of_that_link() {
+    let losses: [fn(&mut Cluster); 4] = [
+        |cluster| cluster.delete(1, 2),
+        |cluster| {
+            cluster.set(1, 2);
+            cluster.evict(1, 2);
+        },
+        |cluster| {
+            cluster.set_expiring(1, 2, Some(3));
+            cluster.wait(4000);
+        },
+        |cluster| {
+            cluster.flush(1, b"a9");
+            cluster.flush(1, b"a2");
+        },
+    ];
+    for (number, lose) in losses.into_iter().enumerate() {
+        for mut cluster in full_sets(None) {
+            lose(&mut cluster);
+            let keys = 0..cluster.layout.keys.len();
+            let values: Vec<_> = keys.map(|key| cluster.value(1, key)).collect();
+            cluster.heal();
+            cluster.converge();
+            for (key, value) in values.into_iter().enumerate() {
+                cluster.expect_on_both(key, value);
+            }
+            assert_eq!(cluster.verdict(), Ok(()), "loss {number}");
+            assert_eq!(cluster.network.discard_count, 1, "loss {number}");
+        }
+    }
+}
+
+#[test]
+fn a_lost_deletion_wins_over_an_undelivered_write_even_after_a_restart() {
+    for omitted in [None, Some(Safeguard::ReportsLoss.into())] {
+        for mut cluster in full_sets(omitted) {
+            cluster.set(0, 2);
+            cluster.delete(1, 2);
+            cluster.stop(1, MEMORY_FILE);
+            cluster.start(1, Origin::MemoryFile);
+            cluster.heal();
+            cluster.converge();
+            cluster.expect_on_both(2, None);
+            assert_eq!(cluster.verdict().is_ok(), omitted.is_none());
+        }
+    }
+}
+
+#[test]
+fn an_overflow_that_a_scan_makes_up_for_discards_nothing() {
+    for mut cluster in full_sets(None) {
+        let value = cluster.set_expiring(1, 2, Some(3600));
+        cluster.stop(1, MEMORY_FILE);
+        cluster.start(1, Origin::MemoryFile);
+        cluster.heal();
+        cluster.converge();
+        cluster.expect_on_both(2, Some(value));
+        assert_eq!(cluster.verdict(), Ok(()));
+        assert_eq!(cluster.network.discard_count, 0);
+    }
+}
