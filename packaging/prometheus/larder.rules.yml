@@ -367,15 +367,6 @@ groups:
           summary: "{{ $labels.instance }} is missing from its own node list"
           description: "It replicates nothing, and holds no replicas for other nodes. Set --advertise to this node's name and port as `larder cluster nodes` prints them, or add the node with `larder cluster join`."
 
-      - alert: LarderCopiesLostTombstones
-        expr: increase(larder_copies_lost_tombstones_total[1h]) > 0
-        labels:
-          severity: warning
-          rule: copies
-        annotations:
-          summary: "{{ $labels.instance }} could not keep all deletions for a peer"
-          description: "If that peer still has its items, deleted keys such as ended sessions come back. Start the peer empty, without its memory file or snapshot, so that it recovers from the replicas. If it is already back, and stale values are worse than losing the replicated items, run `larder flush --cluster --prefix PREFIX` for each rule."
-
   # For a primary and its standby (--pair). A minute of lag allows for the restart of a node.
   - name: larder-pair
     rules:
@@ -469,12 +460,3 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} and its peer have different item size limits"
           description: "Values that only one node accepts are lost in a failover or a restart. Raise -I on the node with the smaller limit."
-
-      - alert: LarderPairLostTombstones
-        expr: increase(larder_pair_lost_tombstones_total[1h]) > 0
-        labels:
-          severity: warning
-          rule: pair
-        annotations:
-          summary: "{{ $labels.instance }} could not keep all deletions for its primary"
-          description: "If the primary still has its items, deleted keys such as ended sessions come back. Start the primary empty, without its memory file or snapshot, so that it recovers from the standby. If it is already back, and stale values are worse than losing every item, run `larder flush`."
