@@ -110,6 +110,8 @@ pub struct Limits {
     /// How long a standby that has started without a copy refuses clients. It is `None` without persistence, because
     /// the primary then has nothing to come back with.
     pub reboot_wait: Option<Duration>,
+    /// The node writes snapshots at an interval, so it may have loaded one that is older than its last process.
+    pub has_snapshot_interval: bool,
     /// A safeguard that the simulation leaves out.
     #[cfg(any(test, feature = "testing"))]
     pub omitted: Option<Safeguard>,
@@ -142,6 +144,7 @@ impl Limits {
             refill_interval: Duration::from_secs(10),
             pause: Duration::from_secs(12),
             reboot_wait: None,
+            has_snapshot_interval: false,
             #[cfg(any(test, feature = "testing"))]
             omitted: None,
             #[cfg(test)]

@@ -62,7 +62,7 @@ impl Policy {
             return false;
         }
         match rule {
-            R::History => self.role.is_none(),
+            R::History | R::DropsFailoverWrites => self.role.is_none(),
             R::PairMirrors | R::PairFlush | R::PairKeeps | R::PairSavesChanges => {
                 self.role.is_some()
             }
@@ -110,6 +110,8 @@ impl Policy {
 pub(super) enum ModeRule {
     /// The replica node remembers delivered tombstones and flushes.
     History,
+    /// The replica node drops what a periodic snapshot has of its primaries' keys. No resync would correct those items.
+    DropsFailoverWrites,
     /// A resync replaces and removes the items that clients once wrote on a standby.
     PairMirrors,
     /// A flush on a standby applies to everything on the primary.

@@ -75,6 +75,7 @@ impl Cluster {
             Some(Omission::Mode(rule)) => limits.omitted_mode_rule = Some(rule),
             Some(Omission::DropAtStop | Omission::SnapshotWithoutReplicas) | None => {}
         }
+        limits.has_snapshot_interval = true;
         let simultaneous_ms = u64::try_from(2 * limits.simultaneous.as_millis()).unwrap();
         let nodes = layout.nodes.iter().map(|_| SimulatedNode::default());
         let mut cluster = Self {

@@ -1,7 +1,8 @@
-//! Histories in which a replica node has no room for a change, or loses its only trace.
+//! Histories in which a replica node loses a change: it has no room for it, or crashes.
 
 use std::rc::Rc;
 
+use super::super::policy::ModeRule;
 use super::super::{FileKind, Limits, Safeguard};
 use super::cluster::{Cluster, Exit, small_limits};
 use super::layout::Layout;
@@ -91,5 +92,25 @@ fn an_overflow_that_a_scan_makes_up_for_discards_nothing() {
         cluster.expect_on_both(2, Some(value));
         assert_eq!(cluster.verdict(), Ok(()));
         assert_eq!(cluster.network.discard_count, 0);
+    }
+}
+
+#[test]
+fn a_crash_leaves_no_write_of_an_earlier_failover() {
+    for omitted in [None, Some(ModeRule::DropsFailoverWrites.into())] {
+        let mut cluster = Cluster::small_pair(omitted);
+        cluster.set(1, 0);
+        cluster.set(1, 1);
+        cluster.converge();
+        cluster.save_snapshot(1);
+        cluster.delete(0, 0);
+        let value = cluster.set(0, 1);
+        cluster.converge();
+        cluster.stop(1, Exit::Crash);
+        cluster.start(1, Origin::Snapshot);
+        cluster.converge();
+        cluster.expect_on_both(0, None);
+        cluster.expect_on_both(1, Some(value));
+        assert_eq!(cluster.verdict().is_ok(), omitted.is_none());
     }
 }

@@ -106,6 +106,18 @@ impl SimulatedNode {
         self.store.now_ms.set(self.started_at);
         self.baseline.clear();
         let startup = file.map_or_else(Startup::default, |file| self.load(file));
+        let is_final = startup
+            .saved
+            .as_ref()
+            .and_then(SavedState::final_at_ms)
+            .is_some();
+        if !is_final && !layout.is_pair {
+            // The failover writes of a periodic snapshot may be dropped, and have no excuse for being stale.
+            self.baseline.retain(|key, _| {
+                let link = layout.ends_of(*key);
+                link.replica != index || !self.rules.contains(&link.rule)
+            });
+        }
         let settings = Settings {
             mode: layout.mode(index, &self.rules),
             limits,
