@@ -32,7 +32,8 @@ pub(super) fn pair_limits(write_count: usize) -> Limits {
     }
 }
 
-pub(in super::super) struct Outages(Deployment);
+/// The second field is the chance that the standby restarts while the primary is down.
+pub(in super::super) struct Outages(Deployment, u64);
 
 impl Outages {
     pub(in super::super) fn new(seed: u64) -> Self {
@@ -51,6 +52,13 @@ impl Outages {
         Self::with_limits(limits, Dice::new(seed))
     }
 
+    /// A history in which the standby may restart while it serves.
+    pub(in super::super) fn with_serving_restarts(seed: u64) -> Self {
+        let mut pair = Self::new(seed).0;
+        pair.reporting = Reporting::Both;
+        Self(pair, 70)
+    }
+
     fn with_limits(limits: Limits, mut dice: Dice) -> Self {
         let mut pair = Deployment::new(dice.pick(&[6, 20]), limits, dice, None);
         pair.traffic_percent = pair.dice.pick(&[3, 20, 60]);
@@ -64,7 +72,7 @@ impl Outages {
             let first_check_at = pair.cluster.now + pair.dice.below(200) as u64;
             pair.balancers.push(Balancer::new(first_check_at));
         }
-        Self(pair)
+        Self(pair, 0)
     }
 
     pub(in super::super) const fn cluster(&mut self) -> &mut Cluster {
@@ -119,8 +127,24 @@ impl Outages {
         self.start(node, origin);
     }
 
+    fn restart_serving_standby(&mut self) {
+        let (exit, origin) = self.0.dice.pick(&RESTARTS[1..]);
+        self.0.await_failover();
+        self.0.run(400);
+        self.0.needs_service = false;
+        self.0.stop(STANDBY, exit);
+        self.stay_away();
+        self.0.start(STANDBY, origin);
+        self.0.run(400);
+        self.0.needs_service = true;
+        self.stay_away();
+    }
+
     /// A primary can return to a broken link, or after another server has had its address.
     fn start(&mut self, node: usize, origin: Origin) {
+        if node == PRIMARY && self.1 > 0 && self.0.dice.chance(self.1) {
+            self.restart_serving_standby();
+        }
         if node == PRIMARY && self.0.reporting == Reporting::Both && self.0.dice.chance(10) {
             self.0.cluster.network.has_stranger = true;
             self.stay_away();
