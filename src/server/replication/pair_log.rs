@@ -41,6 +41,7 @@ pub(super) struct PairLog {
     /// Those of this node and of the peer, when they were last compared.
     sizes: Option<(Sizes, Sizes)>,
     was_refused: bool,
+    was_refusing: bool,
     primary_lost_at: Option<Duration>,
     has_warned_of_restart: bool,
     serving: Option<PairRole>,
@@ -56,6 +57,14 @@ impl PairLog {
         }
         self.next_check = now + CHECK_INTERVAL;
         if let Some(replication) = shared.replication() {
+            let is_refusing = replication.engine.is_refusing_primary();
+            if !std::mem::replace(&mut self.was_refusing, is_refusing) && is_refusing {
+                log::error!(
+                    "pair: refusing to become the standby of a new primary with fewer items, which would delete the \
+                     items of this node; to keep them, list this node first in `pair` on both nodes, and otherwise \
+                     run `larder flush` here"
+                );
+            }
             let counters = replication.engine.counters();
             if counters.discards_after_loss > self.counters.discards_after_loss {
                 log::warn!(
@@ -148,7 +157,8 @@ impl PairLog {
         (is_refused && !was_refused).then(|| {
             format!(
                 "the other node refuses to replicate; both need the same --pair, including the ports, and must take \
-                 different roles  role={} peer={}",
+                 different roles. A new standby also refuses if it has more items than the primary  \
+                 role={} peer={}",
                 status.member.role.name(),
                 status.member.peer().address()
             )

@@ -148,6 +148,11 @@ impl SimulatedNode {
         state.truncate(state.len() - tail.len());
     }
 
+    /// Makes the snapshot look like one of a server without replication.
+    pub(super) fn strip_snapshot(&mut self) {
+        self.snapshot.as_mut().unwrap().state = None;
+    }
+
     /// Whether the last final snapshot must be replaced after a start.
     pub(super) fn has_single_use_snapshot(&self) -> bool {
         let state = self.snapshot.as_ref().and_then(|file| file.state.as_ref());

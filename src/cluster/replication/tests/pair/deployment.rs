@@ -180,10 +180,14 @@ impl Deployment {
     }
 
     fn publish_traffic(&self) {
-        if let Some(engine) = &self.cluster.nodes[STANDBY].engine {
-            let idle_ms = self.standby_used_at.map(|time| self.cluster.now - time);
+        for (number, node) in self.cluster.nodes.iter().enumerate() {
+            let Some(engine) = &node.engine else {
+                continue;
+            };
+            let used_at = self.standby_used_at.filter(|_| number == STANDBY);
             engine.set_member_status(MemberStatus {
-                idle_for: idle_ms.map(Duration::from_millis),
+                idle_for: used_at.map(|time| Duration::from_millis(self.cluster.now - time)),
+                item_count: Some(node.store.items.borrow().len() as u64),
                 ..MemberStatus::default()
             });
         }

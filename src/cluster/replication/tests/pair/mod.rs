@@ -6,6 +6,7 @@
 //! * `outages.rs` generates histories with one fault or restart at a time.
 //! * `safeguards.rs`, `apart.rs` and `files.rs` show that each rule for pairs is necessary, and `promotion.rs` covers
 //!   `promote`.
+//! * `newcomer.rs` forms pairs from servers that have items.
 //! * `idle.rs` checks when maintenance may run less often.
 //!
 //! `chaos.rs` of the parent module also runs pairs, with overlapping faults and without a load balancer.
@@ -16,6 +17,7 @@ mod deployment;
 mod files;
 mod idle;
 mod ledger;
+mod newcomer;
 mod outages;
 mod promotion;
 mod safeguards;

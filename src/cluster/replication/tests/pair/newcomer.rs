@@ -1,0 +1,63 @@
+//! Histories in which a server with items is named as the standby.
+
+use super::super::super::FileKind;
+use super::super::cluster::Exit;
+use super::super::node::Origin;
+use super::deployment::{Command, Deployment};
+use super::safeguards::filled_pair;
+use super::{PRIMARY, STANDBY};
+
+const SNAPSHOT: Exit = Exit::Saving(FileKind::Snapshot);
+
+/// Starts a standby whose file has three items, and a primary whose file is empty. The files of `newcomers` come from
+/// servers without replication.
+fn form_pair(newcomers: &[usize]) -> Deployment {
+    let mut pair = filled_pair(3, None);
+    pair.needs_service = false;
+    pair.break_link(false);
+    for key in pair.keys() {
+        pair.cluster.evict(PRIMARY, key);
+        pair.cluster.set(STANDBY, key);
+    }
+    for node in [PRIMARY, STANDBY] {
+        pair.cluster.exit(node, SNAPSHOT);
+    }
+    for node in newcomers {
+        pair.cluster.nodes[*node].strip_snapshot();
+    }
+    pair.heal();
+    pair.launch(STANDBY, Origin::Snapshot);
+    pair.launch(PRIMARY, Origin::Snapshot);
+    pair.run(7000);
+    pair
+}
+
+#[test]
+fn a_new_standby_keeps_its_items_until_it_is_flushed() {
+    let mut pair = form_pair(&[PRIMARY, STANDBY]);
+    for node in [PRIMARY, STANDBY] {
+        pair.stop(node, SNAPSHOT);
+        pair.launch(node, Origin::Snapshot);
+        pair.run(7000);
+    }
+    assert!(
+        pair.keys()
+            .all(|key| pair.cluster.value(STANDBY, key).is_some())
+    );
+
+    let value = pair.cluster.set(PRIMARY, 0);
+    pair.send_to(STANDBY, Command::Set(0));
+    pair.cluster.flush(STANDBY, b"");
+    pair.run(1000);
+    pair.cluster.expect_on_both(0, Some(value));
+    pair.cluster.expect_on_both(1, None);
+    assert_eq!(pair.cluster.verdict(), Ok(()));
+}
+
+#[test]
+fn a_pair_forms_if_either_node_has_belonged_to_it() {
+    for newcomer in [PRIMARY, STANDBY] {
+        let pair = form_pair(&[newcomer]);
+        assert!(pair.cluster.is_current(PRIMARY), "{newcomer}");
+    }
+}
