@@ -373,6 +373,7 @@ impl Cluster {
         self.begin(format_args!("node {node} runs, and has the list"));
         self.nodes[node].is_stalled = false;
         if !std::mem::replace(&mut self.nodes[node].has_list, true) {
+            self.nodes[node].disown_failover_writes(node, &self.layout);
             self.maintain(node);
         }
     }

@@ -73,6 +73,8 @@ pub(super) struct SimulatedNode {
     pub(super) other_list: Option<Vec<Node>>,
     pub(super) is_stalled: bool,
     pub(super) started_at: u64,
+    /// The process has loaded no final file, and belongs to a sharded cluster.
+    has_periodic_file: bool,
     pub(super) memory_file: Option<File>,
     pub(super) snapshot: Option<File>,
 }
@@ -106,17 +108,10 @@ impl SimulatedNode {
         self.store.now_ms.set(self.started_at);
         self.baseline.clear();
         let startup = file.map_or_else(Startup::default, |file| self.load(file));
-        let is_final = startup
-            .saved
-            .as_ref()
-            .and_then(SavedState::final_at_ms)
-            .is_some();
-        if !is_final && !layout.is_pair {
-            // The failover writes of a periodic snapshot may be dropped, and have no excuse for being stale.
-            self.baseline.retain(|key, _| {
-                let link = layout.ends_of(*key);
-                link.replica != index || !self.rules.contains(&link.rule)
-            });
+        let final_at_ms = startup.saved.as_ref().and_then(SavedState::final_at_ms);
+        self.has_periodic_file = final_at_ms.is_none() && !layout.is_pair;
+        if self.has_list {
+            self.disown_failover_writes(index, layout);
         }
         let settings = Settings {
             mode: layout.mode(index, &self.rules),
@@ -124,6 +119,16 @@ impl SimulatedNode {
             seed: self.started_at << 32,
         };
         self.engine = Some(Replication::new(settings, startup, &self.store));
+    }
+
+    /// Must be called when the node gets its list. The failover writes of a periodic snapshot may then be dropped, and
+    /// have no excuse for being stale.
+    pub(super) fn disown_failover_writes(&mut self, index: usize, layout: &Layout) {
+        self.baseline.retain(|key, time| {
+            let link = layout.ends_of(*key);
+            let is_loaded = self.has_periodic_file && *time < self.started_at;
+            !(is_loaded && link.replica == index && self.rules.contains(&link.rule))
+        });
     }
 
     fn load(&mut self, file: File) -> Startup {

@@ -198,23 +198,23 @@ fn a_rolling_restart_loses_no_session_while_the_standby_is_at_its_connection_lim
     finish_rolling_restart(&mut pair);
 }
 
-/// Cuts the link until the standby has dropped its replicas.
+/// Cuts the link until the standby has dropped its replicas, which a request there only delays.
 #[track_caller]
 fn cut_link_until_standby_is_empty(pair: &Pair) {
-    // On a busy machine HAProxy can miss a report, and the standby then rightly keeps its replicas.
-    for _ in 0..3 {
-        pair.network().heal();
-        pair.await_current();
-        pair.await_routing_to(Role::Primary);
-        pair.network().cut(Host::Primary, Host::Standby);
-        let deadline = Instant::now() + DECISION_TIME;
-        let is_empty = || pair.stat(Role::Standby, "pair_replicas") == "0";
-        wait_until(|| is_empty() || Instant::now() > deadline);
-        if is_empty() {
-            return;
-        }
+    pair.await_routing_to(Role::Primary);
+    pair.network().cut(Host::Primary, Host::Standby);
+    pair.await_stat(Role::Standby, "pair_state", "apart");
+    pair.connect(Role::Standby).ask("mg greeting\r\n", "EN\r\n");
+    // On a busy machine, HAProxy can miss a report, and the time starts again.
+    let deadline = Instant::now() + 3 * DECISION_TIME;
+    let is_empty = || pair.stat(Role::Standby, "pair_replicas") == "0";
+    while !wait_until(is_empty) {
+        assert!(
+            Instant::now() < deadline,
+            "the standby keeps its replicas\n{}",
+            pair.logs()
+        );
     }
-    panic!("the standby keeps its replicas\n{}", pair.logs());
 }
 
 #[test]

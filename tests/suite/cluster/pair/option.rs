@@ -214,3 +214,34 @@ fn promoted_items_survive_a_restart_and_reach_a_new_primary() {
 fn a_promoted_standby_restarts_as_the_primary_and_fills_a_new_standby() {
     promote_and_restart([Role::Standby, Role::Primary]);
 }
+
+#[test]
+fn a_server_that_is_named_as_the_standby_by_mistake_keeps_its_items() {
+    let mut pair = Pair::prepare(&["-m16", "--snapshot=FILES.snapshot"]);
+    for role in Role::BOTH {
+        let mut server = Server::start(&[&pair.expand(role, "--snapshot=FILES.snapshot")]);
+        if role == Role::Standby {
+            for number in 0..ITEM_COUNT {
+                let set = format!("set key{number} 0 0 1\r\nv\r\n");
+                server.connect().ask(set, "STORED\r\n");
+            }
+        }
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success());
+    }
+    for role in [Role::Standby, Role::Primary] {
+        pair.start_node(role, &[]);
+    }
+    await_log(&pair, Role::Standby, "refusing to become the standby");
+    pair.await_stat(Role::Primary, "pair_state", "other-settings");
+
+    for role in Role::BOTH {
+        pair.stop(role, Signal::TERM);
+    }
+    let [old, new] = Role::BOTH.map(|role| pair.address(role));
+    pair.flags.push(format!("--pair={new},{old}"));
+    pair.start_nodes();
+    for role in Role::BOTH {
+        await_items(&pair, role);
+    }
+}
