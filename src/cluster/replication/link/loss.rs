@@ -2,7 +2,8 @@
 //!
 //! A scan makes up for an overflow only while each unrecorded change still has its item. Otherwise nobody knows which
 //! of the primary's items are stale. The replica node reports that in its next handshake, and the primary discards all
-//! items of the link and recovers them. It cannot spare its undelivered writes, which a lost deletion may have followed.
+//! items of the link and recovers them. It cannot spare its undelivered writes, which a lost deletion may have
+//! followed.
 //!
 //! Until that handshake, the replica node is not drained, and takes no value for a key that it lacks. It ends a running
 //! session only when its backlog has shrunk to one batch. With a full dirty set, the next deletion would be lost too,

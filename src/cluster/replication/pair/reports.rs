@@ -35,7 +35,7 @@ pub(super) enum Stale {
     PrimaryHasLeft,
 }
 
-/// A time in which everything has said that the primary is serving. A doubt ends it, and the next report begins another.
+/// A time in which everything has said that the primary is serving. After a doubt, a report begins another.
 #[derive(Clone, Copy, Debug)]
 struct Watch {
     since: Duration,

@@ -18,9 +18,6 @@ pub(super) struct Routine {
     dice: Dice,
     /// The last write of each key.
     expected: Vec<Option<u64>>,
-    /// For each key, an outdated item that its replica node has loaded from a snapshot. It is a documented limitation
-    /// that such an item hides the primary's value.
-    strays: Vec<Option<u64>>,
 }
 
 impl Routine {
@@ -29,7 +26,6 @@ impl Routine {
         let layout = random_layout(&mut dice);
         Self {
             expected: vec![None; layout.keys.len()],
-            strays: vec![None; layout.keys.len()],
             cluster: Cluster::new(layout, small_limits(), omitted),
             dice,
         }
@@ -66,9 +62,6 @@ impl Routine {
         let has_list = origin != Origin::Empty || self.dice.chance(70);
         let rules = self.cluster.layout.all_rules();
         self.cluster.start_with(node, origin, rules, has_list);
-        if origin == Origin::Snapshot {
-            self.find_strays(node);
-        }
         for round in 0..200 {
             if round == 3 {
                 self.cluster.resume(node);
@@ -119,15 +112,6 @@ impl Routine {
         }
     }
 
-    fn find_strays(&mut self, node: usize) {
-        for (&key, &time) in &self.cluster.nodes[node].baseline {
-            if node == self.cluster.layout.ends_of(key).replica && self.expected[key] != Some(time)
-            {
-                self.strays[key] = Some(time);
-            }
-        }
-    }
-
     fn node_for(&self, key: usize) -> usize {
         let link = self.cluster.layout.ends_of(key);
         let primary = &self.cluster.nodes[link.primary];
@@ -149,13 +133,7 @@ impl Routine {
                     self.cluster.delete(node, key);
                     self.expected[key] = None;
                 }
-                _ => {
-                    self.flush(key);
-                    continue;
-                }
-            }
-            if !self.cluster.nodes[node].has_overflowed(&self.cluster.layout.keys[key]) {
-                self.strays[key] = None;
+                _ => self.flush(key),
             }
         }
         self.check_reads();
@@ -180,10 +158,8 @@ impl Routine {
 
     fn check_reads(&mut self) {
         for key in 0..self.expected.len() {
-            if self.strays[key].is_none() {
-                self.cluster
-                    .expect(self.node_for(key), key, self.expected[key]);
-            }
+            self.cluster
+                .expect(self.node_for(key), key, self.expected[key]);
         }
     }
 }

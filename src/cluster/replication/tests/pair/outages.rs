@@ -8,7 +8,7 @@ use super::super::Dice;
 use super::super::cluster::{Cluster, Exit};
 use super::super::node::Origin;
 use super::balancer::{Balancer, Reporting};
-use super::deployment::Deployment;
+use super::deployment::{Command, Deployment};
 use super::{PRIMARY, STANDBY};
 
 const OUTAGE_COUNT: usize = 3;
@@ -32,8 +32,8 @@ pub(super) fn pair_limits(write_count: usize) -> Limits {
     }
 }
 
-/// The second field is the chance that the standby restarts while the primary is down.
-pub(in super::super) struct Outages(Deployment, u64);
+/// The second field says whether the standby is disturbed during outages.
+pub(in super::super) struct Outages(Deployment, bool);
 
 impl Outages {
     pub(in super::super) fn new(seed: u64) -> Self {
@@ -52,11 +52,11 @@ impl Outages {
         Self::with_limits(limits, Dice::new(seed))
     }
 
-    /// A history in which the standby may restart while it serves.
-    pub(in super::super) fn with_serving_restarts(seed: u64) -> Self {
+    /// A history in which the standby may restart while it serves, and gets a request while its link is down.
+    pub(in super::super) fn with_disturbed_standby(seed: u64) -> Self {
         let mut pair = Self::new(seed).0;
         pair.reporting = Reporting::Both;
-        Self(pair, 70)
+        Self(pair, true)
     }
 
     fn with_limits(limits: Limits, mut dice: Dice) -> Self {
@@ -72,7 +72,7 @@ impl Outages {
             let first_check_at = pair.cluster.now + pair.dice.below(200) as u64;
             pair.balancers.push(Balancer::new(first_check_at));
         }
-        Self(pair, 0)
+        Self(pair, false)
     }
 
     pub(in super::super) const fn cluster(&mut self) -> &mut Cluster {
@@ -142,7 +142,7 @@ impl Outages {
 
     /// A primary can return to a broken link, or after another server has had its address.
     fn start(&mut self, node: usize, origin: Origin) {
-        if node == PRIMARY && self.1 > 0 && self.0.dice.chance(self.1) {
+        if node == PRIMARY && self.1 && self.0.dice.chance(70) {
             self.restart_serving_standby();
         }
         if node == PRIMARY && self.0.reporting == Reporting::Both && self.0.dice.chance(10) {
@@ -178,6 +178,10 @@ impl Outages {
             self.0.needs_ready_primary = true;
             self.stay_away();
             return self.0.heal();
+        }
+        if self.1 {
+            self.0.run(3000);
+            self.0.send_to(STANDBY, Command::Get(0));
         }
         self.0.run(10_200);
         self.0.ledger.expect_misses();
