@@ -44,8 +44,8 @@ struct PendingValue {
 }
 
 /// The command line or packet header that precedes a value. It is decoded again once the value is complete.
-#[derive(Debug)]
-struct PendingHead {
+#[derive(Clone, Debug)]
+pub(in crate::session) struct PendingHead {
     bytes: Box<[u8]>,
     binary: bool,
 }
@@ -146,6 +146,27 @@ impl Session {
             },
         });
         SessionStep::go(head_size + received)
+    }
+
+    /// If a large value is arriving, drops it, and sends what `answer` writes once the rest has been skipped. Returns
+    /// whether there was such a value.
+    pub(in crate::session) fn reject_pending_value(
+        &mut self,
+        ctx: &mut RequestContext<'_>,
+        answer: impl FnOnce(&mut RequestContext<'_>, &KeyRequest<'_>, &HashedKey<'_>, &Put),
+    ) -> bool {
+        let SessionState::Long(command) = &self.state else {
+            return false;
+        };
+        let Some((head, missing_size)) = command.pending_put() else {
+            return false;
+        };
+        if let SessionState::Long(command) = std::mem::take(&mut self.state) {
+            command.abort(ctx.store());
+        }
+        let left = missing_size + head.block_end().len();
+        self.skip(ctx, left as u64, |ctx| head.with_request(ctx, answer));
+        true
     }
 
     /// Skips a data block, then sends what `answer` writes: some clients fail if a reply arrives while they are
@@ -257,6 +278,10 @@ impl LongCommand for PendingValue {
 
     fn missing_value_size(&self) -> usize {
         self.remaining as usize
+    }
+
+    fn pending_put(&self) -> Option<(PendingHead, usize)> {
+        Some((self.head.clone(), self.remaining as usize))
     }
 
     fn receive_value(

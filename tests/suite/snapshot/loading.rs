@@ -16,6 +16,7 @@ use crate::support::tier::skip;
 use crate::support::{Authority, Client, Server, path_text};
 
 const LATE: &str = "--listen-after-load";
+const INTERRUPTED: &str = "SERVER_ERROR write interrupted by a restart, try again\r\n";
 
 /// A node with a snapshot of one item, and an address that it keeps across restarts.
 struct Node {
@@ -147,7 +148,93 @@ fn unfinished_clients_do_not_block_the_queue_and_continue_later() {
     complete.expect("HD\r\n");
     silent.ask("mn\r\n", "MN\r\n");
     within_line.ask("ed\r\n", "HD\r\n");
-    within_value.ask("v".repeat(99_999) + "\r\n", "HD\r\n");
+    within_value.ask("v".repeat(99_999) + "\r\n", INTERRUPTED);
+    within_value.ask("mg large\r\n", "EN\r\n");
+    within_value.ask(
+        format!("ms large 100000\r\n{}\r\n", "v".repeat(100_000)),
+        "HD\r\n",
+    );
+    within_line.ask("ms small 1\r\nv\r\n", "HD\r\n");
+}
+
+#[test]
+fn an_abandoned_write_does_not_undo_a_delete_over_an_older_connection() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&["-c", "40", "-s", "FOLDER/socket"]);
+    let mut pooled = node.connect();
+    // The abandoned connections exceed the limit.
+    for _ in 0..100 {
+        drop(node.send("ms tcp 3\r\nold\r\n"));
+    }
+    Client::unix(&server.socket()).send("ms unix 3\r\nold\r\n");
+    pooled.send("md tcp\r\nmd unix\r\n");
+    server.signal(Signal::CONT);
+    pooled.expect("HD\r\nHD\r\n");
+    pooled.ask("mg tcp\r\nmg unix\r\n", "EN\r\nEN\r\n");
+}
+
+#[test]
+fn writes_that_had_not_arrived_whole_do_not_undo_a_delete() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&[]);
+    let mut pooled = node.connect();
+    let large = "v".repeat(50_000);
+    // A quiet binary set, with flags and expiry.
+    let packet = [
+        &[0x80, 0x11, 0, 6, 8, 0, 0, 0][..],
+        &50_014_u32.to_be_bytes(),
+        &[0; 20],
+        b"binary",
+        large.as_bytes(),
+    ];
+    let filler = "ms filler 1 q\r\nv\r\n".repeat(2000);
+    let inputs = [
+        (
+            format!("set text 0 0 50000 noreply\r\n{large}\r\n").into_bytes(),
+            100,
+        ),
+        (packet.concat(), 100),
+        (b"ms line 1\r\nv\r\n".to_vec(), 5),
+        (b"ms saved 1\r\nv\r\n".to_vec(), 13),
+        // The socket may be full, although its input ends between two requests.
+        (
+            format!("{filler}ms behind 1 q\r\nv\r\n").into_bytes(),
+            filler.len(),
+        ),
+        (
+            format!("ms before 1 q\r\nv\r\nms cut 50000\r\n{large}\r\n").into_bytes(),
+            40_000,
+        ),
+    ];
+    let clients = inputs
+        .each_ref()
+        .map(|(input, cut)| node.send(&input[..*cut]));
+    let keys = ["text", "binary", "line", "behind", "before", "cut"];
+    pooled.send(keys.map(|key| format!("md {key}\r\n")).concat());
+    server.signal(Signal::CONT);
+    pooled.expect("NF\r\nNF\r\nNF\r\nNF\r\nHD\r\nNF\r\n");
+
+    for (mut client, (input, cut)) in clients.into_iter().zip(&inputs) {
+        client.send(&input[*cut..]);
+        client.finish_sending();
+        client.rest();
+    }
+    for key in keys.iter().chain(&["saved"]) {
+        assert_eq!(pooled.command(&format!("mg {key}")), "EN", "{key}");
+    }
+}
+
+#[test]
+fn a_busy_client_whose_socket_was_full_can_soon_write_again() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&[]);
+    let mut busy = node.send(late_write("whole"));
+    server.signal(Signal::CONT);
+    busy.ask("mg whole\r\n", "HD\r\n");
+    assert!(wait_until(|| busy.command("ms new 1\r\nv") == "HD"));
 }
 
 #[test]

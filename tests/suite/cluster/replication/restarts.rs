@@ -160,3 +160,29 @@ fn a_warm_restart_keeps_its_items_and_takes_what_has_changed_meanwhile() {
         assert!(!server.log().contains("resynced items"), "{}", server.log());
     }
 }
+
+#[test]
+fn a_recovery_executes_the_deletes_of_a_client_that_has_gone_and_discards_its_sets() {
+    let mut cluster = Cluster::start(2, &[RULE]);
+    let keys = cluster.keys_of(0);
+    let [held, overwritten, deleted, ..] = &keys[..] else {
+        panic!("too few keys");
+    };
+    let mut client = cluster.servers[0].connect();
+    for key in [held, overwritten, deleted] {
+        client.ask(format!("ms {key} 3\r\nnew\r\n"), "HD\r\n");
+    }
+    cluster.stop(0, Signal::TERM);
+    cluster.servers[1].signal(Signal::STOP);
+    cluster.resume(0);
+    let sets = format!("ms {overwritten} 3\r\nold\r\n").repeat(1000);
+    let mut impatient = cluster.servers[0].connect();
+    impatient.send(format!("get {held}\r\n{sets}delete {deleted}\r\n"));
+    impatient.finish_sending();
+    assert_eq!(impatient.rest(), b"");
+    cluster.servers[1].signal(Signal::CONT);
+    cluster.await_current();
+    let mut client = cluster.servers[0].connect();
+    client.ask(format!("mg {overwritten} v\r\n"), "VA 3\r\nnew\r\n");
+    assert_eq!(client.command(&format!("mg {deleted}")), "EN");
+}
