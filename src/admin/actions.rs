@@ -43,6 +43,10 @@ pub(super) fn cache_memlimit(state: &AdminState, request: &HttpRequest<'_>) -> A
         }
         Err(LimitError::TooSmall) => Err((HttpStatus::BadRequest, "the limit is 8 MiB at least")),
         Err(LimitError::TooLarge) => Err((HttpStatus::BadRequest, "the limit is too large")),
+        Err(LimitError::InUse) => Err((
+            HttpStatus::BadRequest,
+            "more memory is in use and evictions are disabled; delete items first",
+        )),
         Err(LimitError::Fixed) if megabytes > StoreConfig::MEMORY_LIMIT_MAX >> 20 => Err((
             HttpStatus::BadRequest,
             "one server holds at most 4 TiB; run several instances",

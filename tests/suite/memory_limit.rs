@@ -19,7 +19,7 @@ use crate::support::process::{
 use crate::support::random::SeededRandom;
 use crate::support::scale::{everyday_or, scaled};
 use crate::support::tier::skip;
-use crate::support::values::incompressible;
+use crate::support::values::{document, incompressible};
 use crate::support::{Client, NO_EVICTION, Server, path_text, text_file};
 
 /// Maximum resident memory of an idle connection, in bytes.
@@ -292,6 +292,59 @@ fn without_evictions_a_full_cache_accepts_rewrites() {
                 client.ask(format!("mg k{key} v\r\n"), reply);
             }
         }
+    }
+}
+
+#[test]
+fn without_evictions_compressed_values_can_be_saved_again() {
+    larder_test_support::long_running!();
+    for size in [6000, 100_000] {
+        let server = Server::start(&["-M", "-m", "8"]);
+        let mut client = server.connect();
+        let value = document(0, 1500).repeat(size / 1500 + 1);
+        let set = |key: usize| format!("ms k{key:05} {size}\r\n{}\r\n", &value[..size]);
+        let mut count = 0;
+        // Background compression keeps making room, until the cache holds far more than its plain size.
+        let is_dense = wait_until(|| {
+            while client.command(set(count).trim_end_matches("\r\n")) == "HD" {
+                count += 1;
+            }
+            count * size > 12 << 20
+        });
+        assert!(is_dense, "{count} values of {size} bytes");
+        for key in (0..count).step_by(count / 100) {
+            let request = set(key);
+            let (start, rest) = request.split_at(if key % 2 == 0 { 100 } else { 0 });
+            client.send(start);
+            // A new item must not take the memory of the one that is being replaced.
+            server
+                .connect()
+                .command(set(count + key).trim_end_matches("\r\n"));
+            client.ask(rest, "HD\r\n");
+            client.ask(
+                format!("mg k{key:05} v\r\n"),
+                format!("VA {size}\r\n{}\r\n", &value[..size]),
+            );
+        }
+    }
+}
+
+#[test]
+fn without_evictions_a_limit_below_the_memory_in_use_is_refused() {
+    for option in NO_EVICTION {
+        let server = Server::start(&[option, "-m", "32"]);
+        let mut client = server.connect();
+        let value = incompressible(100_000);
+        for key in 0..120 {
+            client.ask(format!("ms k{key} 100000\r\n{value}\r\n"), "HD\r\n");
+        }
+        let reply = client.command("cache_memlimit 8");
+        assert!(reply.ends_with("delete items first"), "{reply}");
+        assert_eq!(client.stat("limit_maxbytes"), 32 << 20);
+        client.ask("cache_memlimit 16\r\n", "OK\r\n");
+        assert_eq!(client.stat("curr_items"), 120);
+        client.ask("flush_all\r\n", "OK\r\n");
+        assert!(wait_until(|| client.command("cache_memlimit 8") == "OK"));
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::io::IoSliceMut;
 
+use super::buffered_value::BufferedValue;
 use crate::cluster::config_endpoint::is_reserved_key;
 use crate::protocol::ProtocolError;
 use crate::protocol::binary::Status;
@@ -104,6 +105,17 @@ impl Session {
         if let ReplyProtocol::Meta(_) = request.reply.protocol {
             ctx.counters().cmd_meta.add(1);
         }
+        if let Some(block) = ctx
+            .store()
+            .try_buffer_rewrite(key, put, block_size, ctx.now())
+        {
+            self.start(BufferedValue {
+                head: PendingHead::new(request, head),
+                block,
+                remaining: block_size,
+            });
+            return SessionStep::go(head_size);
+        }
         let value_size = block_size - request.reply.block_end().len();
         let size = part_size(value_size);
         execute::lookup_for_put(ctx, key);
@@ -140,10 +152,7 @@ impl Session {
             upload,
             remaining: size - part_size(received),
             size,
-            head: PendingHead {
-                bytes: head.into(),
-                binary: matches!(request.reply.protocol, ReplyProtocol::Binary(_)),
-            },
+            head: PendingHead::new(request, head),
         });
         SessionStep::go(head_size + received)
     }
@@ -164,8 +173,9 @@ impl Session {
         if let SessionState::Long(command) = std::mem::take(&mut self.state) {
             command.abort(ctx.store());
         }
-        let left = missing_size + head.block_end().len();
-        self.skip(ctx, left as u64, |ctx| head.with_request(ctx, answer));
+        self.skip(ctx, missing_size as u64, |ctx| {
+            head.with_request(ctx, answer)
+        });
         true
     }
 
@@ -187,8 +197,16 @@ impl Session {
 }
 
 impl PendingHead {
+    #[inline]
+    fn new(request: &KeyRequest<'_>, head: &[u8]) -> Self {
+        Self {
+            bytes: head.into(),
+            binary: matches!(request.reply.protocol, ReplyProtocol::Binary(_)),
+        }
+    }
+
     /// Calls `visit` with the request, its key and its operation.
-    fn with_request<R>(
+    pub(super) fn with_request<R>(
         &self,
         ctx: &mut RequestContext<'_>,
         visit: impl FnOnce(&mut RequestContext<'_>, &KeyRequest<'_>, &HashedKey<'_>, &Put) -> R,
@@ -281,7 +299,8 @@ impl LongCommand for PendingValue {
     }
 
     fn pending_put(&self) -> Option<(PendingHead, usize)> {
-        Some((self.head.clone(), self.remaining as usize))
+        let missing_size = self.remaining as usize + self.head.block_end().len();
+        Some((self.head.clone(), missing_size))
     }
 
     fn receive_value(

@@ -49,6 +49,20 @@ impl Shard {
         value: &[u8],
         now: Now,
     ) -> ItemHandle {
+        self.refill_chain(head, spec, key, value, now);
+        self.link(head, now);
+        head
+    }
+
+    /// Like [`Self::rewrite_chain`], but leaves it to the caller to link the item.
+    pub(super) fn refill_chain(
+        &mut self,
+        head: ItemHandle,
+        spec: &ItemSpec,
+        key: &[u8],
+        value: &[u8],
+        now: Now,
+    ) {
         let first = self.items.next_continuation(head, head);
         self.detach(head);
         let chunk_class = self.items.chunk_class_of(head);
@@ -61,8 +75,6 @@ impl Shard {
         let unused = self.items.next_continuation(head, tail.last);
         item::set_continuation_next(self.items.chunk_mut(tail.last), ItemHandle::NONE);
         self.free_continuations(unused);
-        self.link(head, now);
-        head
     }
 }
 

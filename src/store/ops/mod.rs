@@ -6,7 +6,7 @@
 //! * `get.rs`: lookups.
 //! * `pins.rs`: pins, which keep a large value unchanged while it is sent in parts.
 //! * `put.rs`: set, add, replace and cas.
-//! * `chain_rewrite.rs`: their fallback in a full store that may not evict.
+//! * `chain_rewrite.rs` and `tight_rewrite.rs`: their fallbacks in a full store that may not evict.
 //! * `delete.rs`, `arithmetic.rs` and `touch.rs`: delete, incr and decr, and changes of the expiry.
 //! * `append.rs`: append and prepend.
 //! * `backdate.rs`: the idle time of items that come from another node.
@@ -32,6 +32,7 @@ pub(super) mod rewrite;
 pub(super) mod scan;
 #[cfg(test)]
 mod tests;
+pub(super) mod tight_rewrite;
 mod touch;
 pub(super) mod upload;
 pub(super) mod upload_state;
