@@ -1,9 +1,9 @@
-//! Replaces large values in a full store that may not evict, where the memory of the old value is all there is.
+//! Replaces values in a full store that may not evict, where the memory of the old value is all there is.
 //!
 //! * A value that arrives in parts is collected outside the store. An upload would have to free the old value first,
 //!   and other writes could take that memory.
-//! * If the old value is compressed, the new one is compressed before it is stored. Otherwise that happens later, in
-//!   the background, and the value needs its plain size until then.
+//! * If the old value is compressed, a large one is compressed before it is stored, and not later in the background.
+//! * A value that does not fit is compressed thoroughly, which makes up for content that compresses a little worse.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,7 +14,7 @@ use super::put::PutDecision;
 use crate::api::{HashedKey, Put, PutMode, PutReply};
 use crate::compress::codec::blocks::Encoder;
 use crate::compress::codec::lz4::Effort;
-use crate::compress::state::SIZES;
+use crate::compress::state::{Compressed, Compressor, SIZES};
 use crate::evict::retry::{Attempt, MayEvict};
 use crate::item::compressed::BLOCK_SIZE;
 use crate::item::{self, ItemSpec, State};
@@ -31,6 +31,13 @@ pub struct RewriteBuffer {
     pub bytes: Vec<u8>,
     size: usize,
     buffered_size: Arc<AtomicUsize>,
+}
+
+/// The compressed form of a value.
+#[derive(Clone, Copy)]
+enum Form<'v> {
+    Small(Compressed<'v>),
+    Blocks(&'v [u8]),
 }
 
 impl Drop for RewriteBuffer {
@@ -79,10 +86,10 @@ impl Store {
         })
     }
 
-    /// Stores a large value compressed, if it replaces such a value, and calls `finish` under the same lock. Returns
-    /// `None` if the put must take the usual way.
+    /// Stores a value in the form of the one that it replaces, plain or compressed, and calls `finish` under the same
+    /// lock. Returns `None` if the put must take the usual way.
     #[cold]
-    pub(super) fn try_put_blocks(
+    pub(super) fn try_rewrite_in_same_form(
         &self,
         key: &HashedKey<'_>,
         put: &Put,
@@ -91,9 +98,27 @@ impl Store {
         finish: impl Fn(&mut Shard, &PutReply),
     ) -> Option<PutReply> {
         let number = self.shard_number(key.hash);
-        let is_eligible =
-            value.len() > *SIZES.end() && value.len() <= self.compression.size_max() as usize;
-        if !is_eligible || !self.lock(number, now).has_blocks(key) {
+        let mut shard = self.lock(number, now);
+        let old = shard.items.find(key.bytes, key.hash.0)?;
+        if !old.header.has(State::COMPRESSED) {
+            // The compressed form would need a smaller chunk, and none may be free.
+            let reply = shard.put(key, put, value, now).ok()?;
+            finish(&mut shard, &reply);
+            return Some(reply);
+        }
+        drop(shard);
+        if self.compression.is_for_dictionary(value.len()) {
+            let active = self.compression.active();
+            // The caller may be using the compressor of this thread.
+            let mut compressor = Compressor::default();
+            let dictionary = active.best_for(value)?;
+            let small =
+                compressor.compress(value, put.client_flags, dictionary, Effort::Thorough)?;
+            let mut shard = self.lock(number, now);
+            let reply = shard.put_form(key, put, value_size(value), Form::Small(small), now);
+            return reply.ok()?.inspect(|reply| finish(&mut shard, reply));
+        }
+        if value.len() <= *SIZES.end() || value.len() > self.compression.size_max() as usize {
             return None;
         }
         // Either effort may have made the old value, and only the same size is sure to fit.
@@ -103,7 +128,8 @@ impl Store {
                 if attempt == Attempt::Last && effort == Effort::Thorough {
                     shard.free_old_item(key, put);
                 }
-                let reply = shard.put_blocks(key, put, value_size(value), &blocks, now)?;
+                let reply =
+                    shard.put_form(key, put, value_size(value), Form::Blocks(&blocks), now)?;
                 Ok(reply.inspect(|reply| finish(shard, reply)))
             });
             if let Ok(reply) = stored {
@@ -124,27 +150,19 @@ fn encode(value: &[u8], effort: Effort) -> Option<Vec<u8>> {
 }
 
 impl Shard {
-    fn has_blocks(&self, key: &HashedKey<'_>) -> bool {
-        let old = self.items.find(key.bytes, key.hash.0);
-        old.is_some_and(|old| {
-            old.header
-                .block_layout(self.items.chunk(old.handle))
-                .is_some()
-        })
-    }
-
-    /// Stores the compressed form of a value. Returns `None` unless the put's conditions simply hold.
-    fn put_blocks(
+    /// Stores the compressed form of a value. Returns `None` unless the put's conditions simply hold, or if a small
+    /// value does not fit the old chunk.
+    fn put_form(
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
         plain_size: u32,
-        blocks: &[u8],
+        form: Form<'_>,
         now: Now,
     ) -> Result<Option<PutReply>, AllocError> {
+        let plain = self.put_spec(key, put, plain_size);
         let classes = self.items.classes();
-        let Some(plain_class) = classes.chunk_class_for(&self.put_spec(key, put, plain_size))
-        else {
+        let Some(plain_class) = classes.chunk_class_for(&plain) else {
             return Ok(None);
         };
         let class = classes.chunk_class(plain_class).class;
@@ -152,11 +170,19 @@ impl Shard {
         let PutDecision::Store { stale: false } = self.items.check_condition(put, old) else {
             return Ok(None);
         };
-        let spec = self.put_spec(key, put, value_size(blocks));
-        let reused = old.and_then(|old| self.try_refill(&old, key, &spec, blocks, now));
-        let handle = match reused {
-            Some(handle) => handle,
-            None => self.build(&spec, key.bytes, blocks, now)?,
+        let bytes = match form {
+            Form::Small(small) if self.accepts_compressed(&plain, plain_class, &small) => {
+                small.bytes
+            }
+            Form::Small(_) => return Ok(None),
+            Form::Blocks(blocks) => blocks,
+        };
+        let spec = self.put_spec(key, put, value_size(bytes));
+        let reused = old.and_then(|old| self.try_refill(&old, key, &spec, plain_size, bytes, now));
+        let handle = match (reused, form) {
+            (Some(handle), _) => handle,
+            (None, Form::Small(_)) => return Ok(None),
+            (None, Form::Blocks(_)) => self.build(&spec, key.bytes, bytes, now)?,
         };
         item::set_state(self.items.header_mut(handle), State::COMPRESSED, true);
         if reused.is_some() {
@@ -173,26 +199,29 @@ impl Shard {
         old: &FoundItem,
         key: &HashedKey<'_>,
         spec: &ItemSpec,
+        plain_size: u32,
         value: &[u8],
         now: Now,
     ) -> Option<ItemHandle> {
-        let chunk_class = self.items.classes().chunk_class_for(spec)?;
-        if let Some(head) = self.chain_with_room(key, spec, chunk_class) {
+        let needed_class = self.items.classes().chunk_class_for(spec)?;
+        if let Some(head) = self.chain_with_room(key, spec, needed_class) {
             self.refill_chain(head, spec, key.bytes, value, now);
             return Some(head);
         }
+        let chunk_class = self.items.chunk_class_of(old.handle);
+        // A value that merely compresses better keeps its chunk, because a smaller one may not be free.
+        let is_shorter = plain_size < old.header.plain_size(self.items.chunk(old.handle));
         let fits = old.header.is_replaceable_by_compressed()
-            && self.items.chunk_class_of(old.handle) == chunk_class
+            && (chunk_class == needed_class || !is_shorter)
             && spec.physical_size() <= self.items.chunk_size(chunk_class);
         if !fits {
             return None;
         }
         self.detach(old.handle);
-        let at = self
+        let tail = self
             .items
-            .write_head(old.handle, chunk_class, spec, key.bytes, now)
-            .offset;
-        self.items.chunk_mut(old.handle)[at..at + value.len()].copy_from_slice(value);
+            .write_head(old.handle, chunk_class, spec, key.bytes, now);
+        self.items.chunk_mut(old.handle)[tail.offset..][..value.len()].copy_from_slice(value);
         Some(old.handle)
     }
 }
@@ -200,8 +229,9 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::BUFFERED_SIZE_MAX;
+    use crate::compress::tests::page;
     use crate::testing::{self, NOW, value_of};
-    use crate::tests::{SET, noise, set, store};
+    use crate::tests::{SET, later, noise, run_maintenance, set, store};
     use crate::{Put, PutStatus, SharedDictionaries, Store};
 
     const KEY: &[u8] = b"session";
@@ -258,6 +288,34 @@ mod tests {
                 store.check();
             }
             assert_eq!(store.totals().curr_items, count);
+        }
+    }
+
+    #[test]
+    fn small_values_can_be_saved_again_whether_the_store_filled_before_or_after_training() {
+        for early_count in [usize::MAX, 3000] {
+            let [config, _] = testing::without_eviction(testing::config(2));
+            let store = store(&config);
+            let save = |number: usize, value: &[u8], now| {
+                set(&store, &number.to_le_bytes(), value, now).status == PutStatus::Stored
+            };
+            let early = (0..early_count).take_while(|it| save(*it, &page(*it), NOW));
+            let early_count = early.count();
+            let now = (1..100).map(later).find(|now| {
+                run_maintenance(&store, *now);
+                store.compression.dictionary().is_some()
+            });
+            let now = now.expect("a dictionary");
+            store.compression.set_memory_short(true);
+            let late = (early_count..).take_while(|it| save(*it, &page(*it), now));
+            for number in (0..early_count + late.count()).step_by(7) {
+                let value = page(number);
+                assert!(save(number, &value, now), "{number} of {early_count}");
+                let stored =
+                    testing::fetch(&store, &number.to_le_bytes(), now, |hit| value_of(hit));
+                assert_eq!(stored.ok(), Some(value));
+            }
+            store.check();
         }
     }
 
