@@ -43,7 +43,7 @@
 //! **Requests wait** only while their items are on the way, and for at most [`HOLD_MAX`], except on a primary. Keys
 //! that have not arrived by then are misses. A waiting request also delays the later requests on its connection, and
 //! one that came over UDP is dropped. A `delete` runs at once, except in `AwaitingStandby` and behind a waiting request
-//! of its connection. If the client then disconnects, its queued requests are discarded, and the key is not deleted.
+//! of its connection. If the client then disconnects, its deletes are executed, and its other requests discarded.
 //!
 //! **Requests are refused** on a node that may not serve, and is receiving nothing. It then looks dead to clients,
 //! because that is the only failure that all of their libraries recognize.
