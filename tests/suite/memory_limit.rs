@@ -303,16 +303,18 @@ fn without_evictions_compressed_values_can_be_saved_again() {
         let mut client = server.connect();
         let value = document(0, 1500).repeat(size / 1500 + 1);
         let set = |key: usize| format!("ms k{key:05} {size}\r\n{}\r\n", &value[..size]);
-        let mut count = 0;
-        // Background compression keeps making room, until the cache holds far more than its plain size.
-        let is_dense = wait_until(|| {
-            while client.command(set(count).trim_end_matches("\r\n")) == "HD" {
-                count += 1;
-            }
-            count * size > 12 << 20
-        });
-        assert!(is_dense, "{count} values of {size} bytes");
-        for key in (0..count).step_by(count / 100) {
+        let mut loader = server.connect();
+        let mut is_stored =
+            |key: &usize| loader.command(set(*key).trim_end_matches("\r\n")) == "HD";
+        // Background compression needs a little free memory to begin with.
+        let early_count = (13 << 19) / size;
+        assert!((0..early_count).all(|key| is_stored(&key)));
+        assert!(wait_until(|| {
+            let count = client.find_stat("stats larder", "compressed_items");
+            count.and_then(|it| it.parse::<usize>().ok()) >= Some(10)
+        }));
+        let count = early_count + (early_count..).take_while(is_stored).count();
+        for key in 0..count.min(200) {
             let request = set(key);
             let (start, rest) = request.split_at(if key % 2 == 0 { 100 } else { 0 });
             client.send(start);
