@@ -151,18 +151,22 @@ fn both_nodes_come_back_with_everything_after_a_clean_shutdown() {
 }
 
 #[test]
-fn a_touched_item_that_the_standby_has_evicted_survives_on_the_primary() {
+fn a_touched_item_that_the_standby_has_evicted_does_not_outlive_its_touch_on_the_primary() {
     let mut pair = filled_pair(3, None);
-    let value = pair.cluster.value(PRIMARY, 0);
+    let untouched = pair.cluster.value(PRIMARY, 1);
     pair.stop(PRIMARY, SNAPSHOT);
     pair.needs_service = false;
-    pair.send_to(STANDBY, Command::Touch(0, 7200));
-    pair.cluster.evict(STANDBY, 0);
+    pair.send_to(STANDBY, Command::Touch(0, 4));
+    for key in [0, 1] {
+        pair.cluster.evict(STANDBY, key);
+    }
     pair.stop(STANDBY, SNAPSHOT);
     pair.launch(STANDBY, Origin::Snapshot);
     pair.start(PRIMARY, Origin::Snapshot);
+    pair.run(7000);
     pair.settle();
-    pair.cluster.expect_on_both(0, value);
+    pair.cluster.expect_on_both(0, None);
+    pair.cluster.expect_on_both(1, untouched);
     pair.cluster.verdict().unwrap();
 }
 
