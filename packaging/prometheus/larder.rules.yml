@@ -416,7 +416,7 @@ groups:
           rule: pair
         annotations:
           summary: "The standby {{ $labels.instance }} has had no contact with its primary for {{ $value | humanizeDuration }}"
-          description: "If the primary is down, only the standby has the items. If the primary is running, make sure that each node can reach the other's cache port. Otherwise start it, or a new host with its name; it recovers the items from the standby. If the standby has to restart first, save its items with `larder dump FILE`."
+          description: "If the primary is down, only the standby has the items, and a restart drops its replicas. If the primary is running, make sure that each node can reach the other's cache port. Otherwise start it, or a new host with its name; it recovers the items from the standby. If the standby has to restart first, save its items with `larder dump FILE`."
 
       - alert: LarderPairSettingsDiffer
         expr: >-

@@ -109,8 +109,8 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
     };
     let is_routine = pair.lag.as_secs() <= RESTART_MAX_S;
     let save = match pair.is_persistent() {
-        true => "stop first for more than two minutes, run `larder cluster promote`",
-        false => "restart first, save its items with `larder dump FILE`",
+        true => "run `larder cluster promote`",
+        false => "save its items with `larder dump FILE`",
     };
     match pair.role {
         _ if pair.is_peer_reported_up && pair.lag.as_secs() > REPORT_DELAY_MAX_S => {
@@ -135,11 +135,11 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         }
         PairRole::Standby if is_routine => {
             report! { out, Note; "no contact with the primary {peer} for {time}{cause}"; "this is normal while it starts or restarts";
-            format!("wait for the primary. If the standby has to {save}") }
+            format!("wait for the primary. If the standby has to restart first, {save}, because a restart drops the replicas") }
         }
         PairRole::Standby => {
-            report! { out, Warning; "no contact with the primary {peer} for {time}{cause}"; "if the primary is down, only the standby has the items";
-            format!("if the primary is running, make sure that each node can reach the other's cache port. Otherwise start it, or a new host with its name; it recovers the items from the standby. If the standby has to {save}") }
+            report! { out, Warning; "no contact with the primary {peer} for {time}{cause}"; "if the primary is down, only the standby has the items, and a restart drops its replicas";
+            format!("if the primary is running, make sure that each node can reach the other's cache port. Otherwise start it, or a new host with its name; it recovers the items from the standby. If the standby has to restart first, {save}") }
         }
     }
 }

@@ -79,7 +79,7 @@ impl PairLog {
         let Some(status) = shared.pair_status() else {
             return;
         };
-        let replica_count = unsaved_replica_count(shared);
+        let replica_count = shared.store.replica_stats().count;
         for (level, message) in self.observe(&status, replica_count, now) {
             log::log!(level, "pair: {message}");
         }
@@ -107,12 +107,6 @@ impl PairLog {
             warnings.push(
                 "discarding the loaded items, because the standby has newer ones; to restore a snapshot, stop the \
                  standby before you start the primary",
-            );
-        }
-        if counters.expired_copies > before.expired_copies {
-            warnings.push(
-                "discarding the loaded items, because this node stopped as the standby more than two minutes ago, and \
-                 the primary may have changed them since",
             );
         }
         if counters.dropped_copies > before.dropped_copies {
@@ -209,21 +203,13 @@ pub(super) fn warn_of_dropped_replicas(shared: &Shared) {
     if !shared.pair_status().as_ref().is_some_and(has_lost_primary) {
         return;
     }
-    let replica_count = unsaved_replica_count(shared);
+    let replica_count = shared.store.replica_stats().count;
     if replica_count > 0 {
         log::warn!(
             "pair: dropping the replicas of an unreachable primary; to keep them, run `larder dump` before a restart, \
              or with persistence `larder cluster promote`  replicas={replica_count}"
         );
     }
-}
-
-/// The replicas that a restart would drop.
-fn unsaved_replica_count(shared: &Shared) -> u64 {
-    if shared.keeps_replicas() {
-        return 0;
-    }
-    shared.store.replica_stats().count
 }
 
 fn has_lost_primary(status: &PairStatus) -> bool {

@@ -91,12 +91,6 @@ impl Shared {
         config.keep_memory || config.memory_file.is_some() || config.snapshot_file.is_some()
     }
 
-    /// Whether this node is a standby that would save its replicas if it stopped now.
-    pub(crate) fn keeps_replicas(&self) -> bool {
-        let is_standing_in = |it: &NodeReplication| it.engine.is_standing_in(self.clock.uptime());
-        self.is_persistent() && self.replication().is_some_and(is_standing_in)
-    }
-
     /// Begins to turn the replicas of a standby into ordinary items. Call [`Self::promote_step`] until it is done.
     pub(crate) fn begin_promotion(&self) -> Result<Promotion<ScanCursor>, PromoteError> {
         let replication = self.replication().ok_or(PromoteError::NotStandby)?;

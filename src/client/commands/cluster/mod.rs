@@ -120,12 +120,12 @@ Examples:
         #[arg(long)]
         dry_run: bool,
     },
-    /// Promote a standby whose primary is gone, so that a restart of any length keeps its items
+    /// Promote a standby whose primary is gone, so that a restart keeps its items
     #[command(after_help = "\
-A standby keeps its replicas through a restart only while HAProxy reports the primary down, and for two minutes. This \
-command turns them into ordinary items, which --keep-memory, a memory file or a snapshot saves without a limit. Run \
-`larder cluster promote` on the standby of a pair before you make that node the primary. It is refused while the \
-primary is reachable, and on a node without persistence, where `larder dump` saves the items instead.
+A standby does not save its replicas, because it normally gets them back from the primary. This command turns them \
+into ordinary items, which --keep-memory, a memory file or a snapshot does save. Run `larder cluster promote` on the \
+standby of a pair before you restart that node without its primary. It is refused while the primary is reachable, and \
+on a node without persistence, where `larder dump` saves the items instead.
 
 A failover needs no command: HAProxy switches to the standby by itself.")]
     Promote,

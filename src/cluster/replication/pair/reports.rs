@@ -141,11 +141,6 @@ impl Reports {
         self.up_at.is_some_and(|time| now < time + DOWN_TIME)
     }
 
-    /// Whether the latest report has said that the peer is down.
-    pub(super) const fn was_last_down(&self) -> bool {
-        self.down_since.is_some()
-    }
-
     /// Whether all load balancers that reach this node say that the peer is down.
     pub(super) fn is_down(&self) -> bool {
         self.down_since

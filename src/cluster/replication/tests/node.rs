@@ -171,9 +171,6 @@ impl SimulatedNode {
 
     pub(super) fn save(&mut self, kind: FileKind, moment: SaveKind, omitted: Option<Omission>) {
         let engine = self.engine();
-        if moment == SaveKind::Final {
-            engine.promote_for_restart(&self.store);
-        }
         let has_state = moment == SaveKind::Final || !engine.is_complete();
         let encode = || engine.save(moment, &self.store).encode(&(), Vec::new());
         let state = has_state.then(encode);

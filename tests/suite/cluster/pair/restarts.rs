@@ -138,25 +138,6 @@ fn a_primary_that_waits_for_its_standby_holds_deletes_and_flushes() {
 }
 
 #[test]
-fn a_serving_standby_keeps_its_items_through_a_restart() {
-    needs!("haproxy");
-    for persistence in ["--snapshot=FILES.snapshot", "--memory-file=FILES.memory"] {
-        let mut pair = Pair::prepare(&["-m16", persistence]);
-        start_all(&mut pair, 0..100);
-        pair.stop(Role::Primary, Signal::KILL);
-        pair.await_routing_to(Role::Standby);
-        pair.await_stat(Role::Standby, "pair_peer_reported_up", "no");
-        pair.stop(Role::Standby, Signal::TERM);
-        pair.start_node(Role::Standby, &[]);
-        pair.await_ready(Role::Standby);
-        assert_has_all(&pair, Role::Standby, 0..100, 1);
-        pair.start_node(Role::Primary, &[]);
-        pair.await_current();
-        assert_has_all(&pair, Role::Primary, 0..100, 1);
-    }
-}
-
-#[test]
 fn a_primary_whose_standby_had_no_room_for_a_logout_recovers_without_it() {
     let mut pair = Pair::start(&["--snapshot=FILES.snapshot"]);
     let sets = "set ended 0 0 1\r\nv\r\nset live 0 0 1\r\nv\r\n";

@@ -324,3 +324,18 @@ fn a_replaced_primary_that_returns_undoes_nothing_even_with_its_file() {
         pair.cluster.expect_on_both(0, None);
     });
 }
+
+#[test]
+fn a_standby_that_was_down_while_its_primary_served_has_no_stale_value() {
+    let mut pair = filled_pair(3, None);
+    pair.stop(PRIMARY, SNAPSHOT);
+    pair.await_failover();
+    pair.needs_service = false;
+    pair.stop(STANDBY, SNAPSHOT);
+    pair.start(PRIMARY, Origin::Snapshot);
+    pair.send_to(PRIMARY, Command::Delete(0));
+    pair.stop(PRIMARY, SNAPSHOT);
+    pair.launch(STANDBY, Origin::Snapshot);
+    pair.run(1000);
+    assert_eq!(pair.cluster.value(STANDBY, 0), None);
+}

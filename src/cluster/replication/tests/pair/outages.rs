@@ -32,7 +32,7 @@ pub(super) fn pair_limits(write_count: usize) -> Limits {
     }
 }
 
-/// The second field says whether the standby is disturbed during outages.
+/// The second field says whether the standby gets a request while its link is down.
 pub(in super::super) struct Outages(Deployment, bool);
 
 impl Outages {
@@ -52,7 +52,7 @@ impl Outages {
         Self::with_limits(limits, Dice::new(seed))
     }
 
-    /// A history in which the standby may restart while it serves, and gets a request while its link is down.
+    /// A history in which the standby gets a request while its link is down.
     pub(in super::super) fn with_disturbed_standby(seed: u64) -> Self {
         let mut pair = Self::new(seed).0;
         pair.reporting = Reporting::Both;
@@ -127,24 +127,8 @@ impl Outages {
         self.start(node, origin);
     }
 
-    fn restart_serving_standby(&mut self) {
-        let (exit, origin) = self.0.dice.pick(&RESTARTS[1..]);
-        self.0.await_failover();
-        self.0.run(400);
-        self.0.needs_service = false;
-        self.0.stop(STANDBY, exit);
-        self.stay_away();
-        self.0.start(STANDBY, origin);
-        self.0.run(400);
-        self.0.needs_service = true;
-        self.stay_away();
-    }
-
     /// A primary can return to a broken link, or after another server has had its address.
     fn start(&mut self, node: usize, origin: Origin) {
-        if node == PRIMARY && self.1 && self.0.dice.chance(70) {
-            self.restart_serving_standby();
-        }
         if node == PRIMARY && self.0.reporting == Reporting::Both && self.0.dice.chance(10) {
             self.0.cluster.network.has_stranger = true;
             self.stay_away();

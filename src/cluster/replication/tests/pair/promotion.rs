@@ -1,4 +1,4 @@
-//! Histories in which an operator promotes the replicas of a standby, or a stopping standby does.
+//! Histories in which an operator promotes the replicas of a standby.
 
 use super::super::super::{FileKind, Items, PromoteError};
 use super::super::cluster::Exit;
@@ -105,64 +105,4 @@ fn a_promoted_copy_replaces_an_older_snapshot_of_the_primary() {
     pair.start(PRIMARY, Origin::Snapshot);
     pair.settle();
     assert_eq!(pair.cluster.verdict(), Ok(()));
-}
-
-/// Crashes the primary, lets clients change two of the three keys, and stops the standby.
-fn stop_serving_standby() -> Deployment {
-    let mut pair = filled_pair(3, None);
-    pair.cluster.save_snapshot(PRIMARY);
-    pair.crash(PRIMARY);
-    pair.await_failover();
-    pair.send(Command::Set(0));
-    pair.send(Command::Delete(1));
-    pair.run(400);
-    pair.needs_service = false;
-    pair.stop(STANDBY, Exit::Saving(FileKind::Snapshot));
-    pair
-}
-
-#[test]
-fn a_serving_standby_keeps_its_items_through_restarts_of_up_to_two_minutes() {
-    for (away_ms, is_kept) in [(119_000, true), (121_000, false)] {
-        let mut pair = stop_serving_standby();
-        pair.start(STANDBY, Origin::Snapshot);
-        pair.run(1000);
-        pair.stop(STANDBY, Exit::Saving(FileKind::Memory));
-        pair.run(away_ms);
-        pair.start(STANDBY, Origin::MemoryFile);
-        let found = [0, 1, 2].map(|key| pair.cluster.value(STANDBY, key).is_some());
-        assert_eq!(found, [true, false, is_kept]);
-        pair.start(PRIMARY, Origin::Snapshot);
-        pair.settle();
-        pair.run(200);
-        pair.cluster.expect_on_both(1, None);
-        assert_eq!(pair.cluster.verdict(), Ok(()));
-    }
-}
-
-#[test]
-fn kept_items_yield_to_a_primary_that_has_served_meanwhile() {
-    for is_link_broken in [false, true] {
-        let mut pair = stop_serving_standby();
-        pair.start(PRIMARY, Origin::Empty);
-        pair.run(4000);
-        pair.send(Command::Delete(2));
-        if is_link_broken {
-            pair.break_link(false);
-        }
-        pair.launch(STANDBY, Origin::Snapshot);
-        pair.run(11_000);
-        pair.cluster.expect_on_both(2, None);
-        assert_eq!(pair.cluster.verdict(), Ok(()));
-    }
-}
-
-#[test]
-fn a_standby_that_is_merely_cut_off_keeps_nothing() {
-    let mut pair = filled_pair(3, None);
-    pair.cut_off(STANDBY);
-    pair.run(5000);
-    pair.stop(STANDBY, Exit::Saving(FileKind::Snapshot));
-    pair.start(STANDBY, Origin::Snapshot);
-    assert_eq!(pair.cluster.value(STANDBY, 0), None);
 }
