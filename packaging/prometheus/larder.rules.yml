@@ -427,7 +427,7 @@ groups:
           rule: pair
         annotations:
           summary: "{{ $labels.instance }} and its peer disagree about --pair"
-          description: "Nothing is replicated, so a failover would cause misses or stale values. Give both nodes the same `pair` line, with the same names in the same order, and restart the node that you changed. A new standby also refuses if it has more items than the primary: list it first, or run `larder flush` there."
+          description: "Nothing is replicated, so a failover would cause misses or stale values. Give both nodes the same `pair` line, with the same names in the same order, and restart the node that you changed. A new standby also refuses if it has more items than the primary; `larder doctor` there says how to go on."
 
       - alert: LarderPairLagging
         expr: >-

@@ -51,6 +51,10 @@ fn report_refusal(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
             report! { out, Warning; "this standby refuses clients, because it has started without its primary, which may return with its saved items"; meaning;
             "start the primary. Otherwise the standby begins to serve 90 seconds after its start" }
         }
+        Some(Refusal::KeepsOwnItems) => {
+            report! { out, Critical; "this standby refuses clients and its new primary, which has fewer items and would delete those of this node"; meaning;
+            "to give up these items, stop this node, delete its snapshot and memory file, and start it. To keep them, which is safe only if clients have not used the primary yet, list this node first in `pair` on both nodes" }
+        }
         None => {}
     }
     // Once all nodes have an address, the refusals were only a part of the cluster's start.

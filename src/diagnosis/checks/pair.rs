@@ -86,7 +86,7 @@ fn report_link(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         (Some(CopyState::Current), _) => {}
         (Some(CopyState::OtherSettings), _) => {
             report! { out, severity; "{peer} has had a different `pair` setting, or none, for {time}"; meaning;
-            "give both nodes the same `pair` line, with the same names in the same order, and restart the node that you changed. A new standby also refuses if it has more items than the primary: list it first, or run `larder flush` there" }
+            "give both nodes the same `pair` line, with the same names in the same order, and restart the node that you changed. A new standby also refuses if it has more items than the primary; `larder doctor` there says how to go on" }
         }
         // The peer is running, and the error names the credential that it demands.
         (_, Some(error)) if names_credential(error) => {

@@ -41,7 +41,6 @@ pub(super) struct PairLog {
     /// Those of this node and of the peer, when they were last compared.
     sizes: Option<(Sizes, Sizes)>,
     was_refused: bool,
-    was_refusing: bool,
     primary_lost_at: Option<Duration>,
     has_warned_of_restart: bool,
     serving: Option<PairRole>,
@@ -57,14 +56,6 @@ impl PairLog {
         }
         self.next_check = now + CHECK_INTERVAL;
         if let Some(replication) = shared.replication() {
-            let is_refusing = replication.engine.is_refusing_primary();
-            if !std::mem::replace(&mut self.was_refusing, is_refusing) && is_refusing {
-                log::error!(
-                    "pair: refusing to become the standby of a new primary with fewer items, which would delete the \
-                     items of this node; to keep them, list this node first in `pair` on both nodes, and otherwise \
-                     run `larder flush` here"
-                );
-            }
             let counters = replication.engine.counters();
             if counters.discards_after_loss > self.counters.discards_after_loss {
                 log::warn!(

@@ -221,7 +221,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "refusal",
-                "why this node [resets the connections of clients](failover.md#nodes-that-refuse-clients): `fenced`, `denied` or `awaits-primary`; absent while it serves",
+                "why this node [resets the connections of clients](failover.md#nodes-that-refuse-clients): `fenced`, `denied`, `awaits-primary` or `keeps-own-items`; absent while it serves",
             ),
             (
                 "refused_writes",

@@ -3,7 +3,8 @@
 //!
 //! A *newcomer* has never applied a batch in a pair, in this process or in those whose files it has inherited. A
 //! standby that is a newcomer and has loaded items refuses a primary that is one too, has fewer items, and does not
-//! recover. The refusal lasts until the standby is flushed or restarted, however many items the primary gets.
+//! recover. It refuses clients too, because its items become stale while the primary serves. The refusal is saved with
+//! the items, so it lasts until the node starts without them, or as the primary.
 
 use std::sync::atomic::Ordering;
 
@@ -20,18 +21,11 @@ impl PairState {
     pub(in crate::replication) fn join(&self) {
         self.is_newcomer.store(false, Ordering::Relaxed);
     }
-
-    /// Returns true if a refusal was in force. The flush that ends it must not reach the primary.
-    pub(in crate::replication) fn end_refusal(&self) -> bool {
-        let was_refusing = self.is_refusing.swap(false, Ordering::Relaxed);
-        self.is_newcomer.fetch_and(!was_refusing, Ordering::Relaxed);
-        was_refusing
-    }
 }
 
 impl<C: Clone + Default + Eq> Replication<C> {
     /// Whether this node is a standby that refuses its primary, in order to keep its own items.
-    pub fn is_refusing_primary(&self) -> bool {
+    pub(in crate::replication) fn is_refusing_primary(&self) -> bool {
         let is_refusing = |pair: &PairState| pair.is_refusing.load(Ordering::Relaxed);
         self.pair.as_ref().is_some_and(is_refusing)
     }

@@ -214,6 +214,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
         if self.fence.is_up() {
             return Some(Refusal::Fenced);
         }
+        if self.is_refusing_primary() {
+            return Some(Refusal::KeepsOwnItems);
+        }
         self.readiness.last().service.refusal()
     }
 
@@ -231,12 +234,11 @@ impl<C: Clone + Default + Eq> Replication<C> {
     /// Whether the current value of a key may still be on its way from the replica node, or the node refuses all
     /// requests. Takes no lock.
     pub fn must_wait(&self, key: &[u8]) -> bool {
-        if self.fence.is_up() {
+        if self.refusal().is_some() {
             return true;
         }
         let decision = self.readiness.last();
         match decision.service.held() {
-            _ if decision.service.refusal().is_some() => true,
             Held::Nothing => false,
             Held::OwnKeys(peerings) => decision.has_key_in(peerings, Role::Primary, key),
             Held::AllKeys => self.covers(key),
@@ -252,8 +254,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
 
     /// Whether the node may take clients.
     pub fn is_ready(&self) -> bool {
-        let service = &self.readiness.last().service;
-        service.is_ready_unless_refusing() && service.refusal().is_none() && !self.fence.is_up()
+        self.is_ready_unless_refusing() && self.refusal().is_none()
     }
 
     /// Whether the node has its own items and the replicas of all reachable peers, so that another node may stop.

@@ -11,6 +11,8 @@ named_enum! {
         AwaitsPrimary = "awaits-primary",
         /// A peer withholds this node's items, because the name does not lead it to this process.
         Denied = "denied",
+        /// The standby of a new pair keeps items of its own, which the primary's clients do not update.
+        KeepsOwnItems = "keeps-own-items",
     }
 }
 

@@ -1,9 +1,9 @@
 //! Histories in which a server with items is named as the standby.
 
-use super::super::super::FileKind;
+use super::super::super::{FileKind, Refusal};
 use super::super::cluster::Exit;
 use super::super::node::Origin;
-use super::deployment::{Command, Deployment};
+use super::deployment::Deployment;
 use super::safeguards::filled_pair;
 use super::{PRIMARY, STANDBY};
 
@@ -33,7 +33,7 @@ fn form_pair(newcomers: &[usize]) -> Deployment {
 }
 
 #[test]
-fn a_new_standby_keeps_its_items_until_it_is_flushed() {
+fn a_new_standby_keeps_its_items_from_the_primary_and_its_clients_until_it_starts_empty() {
     let mut pair = form_pair(&[PRIMARY, STANDBY]);
     for node in [PRIMARY, STANDBY] {
         pair.stop(node, SNAPSHOT);
@@ -45,12 +45,27 @@ fn a_new_standby_keeps_its_items_until_it_is_flushed() {
             .all(|key| pair.cluster.value(STANDBY, key).is_some())
     );
 
-    let value = pair.cluster.set(PRIMARY, 0);
-    pair.send_to(STANDBY, Command::Set(0));
-    pair.cluster.flush(STANDBY, b"");
-    pair.run(1000);
-    pair.cluster.expect_on_both(0, Some(value));
-    pair.cluster.expect_on_both(1, None);
+    // The primary now has as many items, and is down when the standby returns.
+    let values: Vec<_> = pair
+        .keys()
+        .map(|key| pair.cluster.set(PRIMARY, key))
+        .collect();
+    for node in [PRIMARY, STANDBY] {
+        pair.stop(node, SNAPSHOT);
+    }
+    pair.launch(STANDBY, Origin::Snapshot);
+    pair.run(100_000);
+    let standby = pair.cluster.nodes[STANDBY].engine();
+    assert_eq!(standby.refusal(), Some(Refusal::KeepsOwnItems));
+    assert!(!standby.is_ready());
+
+    pair.stop(STANDBY, Exit::Cold);
+    pair.launch(PRIMARY, Origin::Snapshot);
+    pair.launch(STANDBY, Origin::Empty);
+    pair.run(7000);
+    for (key, value) in values.into_iter().enumerate() {
+        pair.cluster.expect_on_both(key, Some(value));
+    }
     assert_eq!(pair.cluster.verdict(), Ok(()));
 }
 
