@@ -36,15 +36,15 @@ pub(crate) enum UnseenInput {
 pub(super) struct Lateness {
     /// Requests that arrive before this second of uptime are late.
     until_s: u32,
-    /// The input has ended between two requests. Otherwise the next request is late at any time.
-    is_drained: bool,
+    /// The next request began during startup, so it is late at any time.
+    has_begun_request: bool,
     /// All late input so far is one large value. If nothing is behind it, its client waits for the reply, and may
     /// retry at once.
     is_single_value: bool,
 }
 
 impl Session {
-    /// Lets writes fail from now on, including one whose value is arriving, until the old input has been consumed.
+    /// Lets writes fail from now on, including one whose value is arriving, until the old input has had time to arrive.
     pub(crate) fn mark_late(&mut self, context: &Context<'_>, unseen: UnseenInput, is_idle: bool) {
         let mut no_output = Vec::new();
         let mut ctx = RequestContext::new(context, &mut no_output, self.fd, None);
@@ -55,7 +55,7 @@ impl Session {
         };
         self.rare.get_or_insert_default().lateness = Lateness {
             until_s: context.now.uptime_s + delay_s,
-            is_drained: is_idle,
+            has_begun_request: !is_idle,
             is_single_value,
         };
         self.restriction = Restriction::Late;
@@ -84,9 +84,9 @@ impl Session {
         binary: bool,
     ) -> Option<SessionStep> {
         let lateness = &mut self.rare.get_or_insert_default().lateness;
-        lateness.is_drained |= input.is_empty();
+        lateness.has_begun_request &= !input.is_empty();
         let is_due = lateness.is_single_value || ctx.now().uptime_s >= lateness.until_s;
-        if lateness.is_drained && is_due {
+        if !lateness.has_begun_request && is_due {
             self.restriction = Restriction::None;
             return None;
         }
@@ -95,11 +95,7 @@ impl Session {
         }
         lateness.is_single_value = false;
         let request = decode(ctx.context, input, binary);
-        lateness.is_drained = match &request {
-            Ok(Request::Key(request)) => request.size() == input.len() && request.block_size == 0,
-            Ok(Request::Other(request)) => request.head_size == input.len(),
-            Err(_) => false,
-        };
+        lateness.has_begun_request &= request.is_err();
         if let Ok(Request::Key(request)) = request
             && let Operation::Put(put) = &request.operation
             && ctx.shared().refusal().is_none()

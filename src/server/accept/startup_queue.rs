@@ -5,8 +5,8 @@
 //! later `delete`. So one worker executes them (see `worker/startup_queue.rs`), and no other connection is accepted
 //! until it is done.
 //!
-//! The connections that may be abandoned go first, in the order of their arrival. The others have had no reply, so
-//! their requests may take effect at any later time.
+//! Closed connections go first, in the order of their arrival, and then those whose close may be stuck behind their
+//! input. The others have had no reply, so their requests may take effect at any later time.
 
 use super::Acceptor;
 use super::listener::Listener;
@@ -28,9 +28,10 @@ impl Acceptor {
             for listener in self.listeners.iter().filter(|it| it.info.tls.is_none()) {
                 clients.extend(self.accept_queued(listener, &mut budget));
             }
-            waiting.extend(clients.extract_if(.., |client| client.arrival == Arrival::Waiting));
+            waiting.extend(clients.extract_if(.., |client| client.arrival != Arrival::Closed));
             // Closed connections can take all slots, which they free once they are executed. More may be behind them.
             if clients.is_empty() || self.server.connection_limit.has_room() {
+                waiting.sort_by_key(|client| client.arrival);
                 clients.append(&mut waiting);
                 return self.execute_queued(clients);
             }

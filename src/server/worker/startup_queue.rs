@@ -20,8 +20,8 @@ use crate::session::UnseenInput;
 /// A long request, such as a key listing, holds up the queue for at most this long.
 const EXECUTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a socket shows of its client.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// What a socket shows of its client. The connections are executed in this order.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Arrival {
     /// The client has closed its side, so all of its input has arrived.
     Closed,
@@ -102,7 +102,17 @@ impl Worker {
             return;
         }
         let is_unread = connection.info.bytes_read.get() < arrived_size;
-        let unseen = match client.arrival {
+        // A large multiget or set, whose client has waited for the reply. A full socket rarely cuts between requests.
+        let has_waited_for_reply = client.arrival == Arrival::Congested
+            && !is_unread
+            && !connection.is_within_request()
+            && connection.info.bytes_written.get() > 0;
+        let arrival = if has_waited_for_reply {
+            Arrival::Waiting
+        } else {
+            client.arrival
+        };
+        let unseen = match arrival {
             // A recovery waits only for as long as the client does.
             Arrival::Waiting if connection.session.awaits_recovery() => return,
             Arrival::Waiting if !is_unread && connection.is_idle() => return,

@@ -238,6 +238,47 @@ fn a_busy_client_whose_socket_was_full_can_soon_write_again() {
 }
 
 #[test]
+fn a_client_that_has_waited_with_a_large_request_can_write_at_once() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&[]);
+    let keys: String = (0..1000).map(|number| format!(" {number:040}")).collect();
+    let mut reader = node.send(format!("get{keys}\r\n"));
+    let mut writer = node.send(format!("ms large 40000\r\n{}\r\n", "v".repeat(40_000)));
+    server.signal(Signal::CONT);
+    for (client, reply) in [(&mut reader, "END\r\n"), (&mut writer, "HD\r\n")] {
+        client.expect(reply);
+        client.ask("ms saved 1\r\nw\r\n", "HD\r\n");
+    }
+}
+
+#[test]
+fn a_stream_of_writes_that_never_pauses_between_requests_is_soon_stored_again() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&[]);
+    let mut stream = node.send(late_write("whole") + "ms next 2\r\nv");
+    server.signal(Signal::CONT);
+    assert!(wait_until(|| {
+        stream.send("v\r\nms next 2\r\nv");
+        stream.line() == "HD"
+    }));
+}
+
+#[test]
+fn an_abandoned_write_does_not_undo_a_delete_of_a_client_with_much_input() {
+    needs!("strace");
+    let Some(node) = Node::new() else { return };
+    let server = node.begin_load(&[]);
+    let mut pooled = node.connect();
+    drop(node.send("ms session 3\r\nold\r\n"));
+    pooled.send("md session\r\n".to_owned() + &late_write("other"));
+    server.signal(Signal::CONT);
+    pooled.expect("HD\r\n");
+    pooled.ask("mg session\r\n", "EN\r\n");
+}
+
+#[test]
 fn with_the_switch_connections_are_refused_and_datagrams_discarded() {
     needs!("strace");
     let Some(node) = Node::new() else { return };

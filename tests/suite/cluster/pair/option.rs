@@ -234,7 +234,9 @@ fn a_server_that_is_named_as_the_standby_by_mistake_keeps_its_items() {
     }
     await_log(&pair, Role::Standby, "refusing to become the standby");
     pair.await_stat(Role::Primary, "pair_state", "other-settings");
-    let refusal = pair.connect(Role::Standby).find_stat("stats cluster", "refusal");
+    let refusal = pair
+        .connect(Role::Standby)
+        .find_stat("stats cluster", "refusal");
     assert_eq!(refusal.as_deref(), Some("keeps-own-items"));
 
     for role in Role::BOTH {
