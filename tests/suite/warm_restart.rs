@@ -534,6 +534,7 @@ fn a_full_file_system_causes_evictions_and_no_crash() {
         return;
     }
     let mut client = Client::tcp(address);
+    client.sync();
     let value = incompressible(50_000);
     for number in 0..1000 {
         client.ask(

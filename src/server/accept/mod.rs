@@ -27,7 +27,7 @@ pub(super) mod tls_handshake;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use mio::Events;
 use rustix::io::Errno;
@@ -60,6 +60,8 @@ pub(super) struct Acceptor {
     /// `-o maxconns_fast`: reject clients above the limit instead of leaving them in the accept queue.
     rejects: bool,
     operators: OperatorAccess,
+    /// When the startup ended.
+    opened_at: Instant,
 }
 
 /// Why accepting stopped.
@@ -91,6 +93,7 @@ impl Acceptor {
             log::debug!("<{descriptor} server listening ({protocol})");
         }
         Self {
+            opened_at: Instant::now(),
             rejects: shared.settings.at_startup().maxconns_fast,
             operators: OperatorAccess::new(&shared.settings.at_startup().cluster),
             inbox,

@@ -66,7 +66,7 @@ impl Acceptor {
             slot.admit();
             let table = &server.connection_table;
             let (stream, info) = client.register(table, Assignment::provisional(0), now_s);
-            queued.push(QueuedClient::new(stream, info));
+            queued.push(QueuedClient::new(stream, info, self.opened_at));
         }
         queued
     }

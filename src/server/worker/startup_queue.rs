@@ -20,6 +20,9 @@ use crate::session::UnseenInput;
 /// A long request, such as a key listing, holds up the queue for at most this long.
 const EXECUTION_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A client that has connected less than this before the end of the startup has not given up because of it.
+const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+
 /// What a socket shows of its client. The connections are executed in this order.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Arrival {
@@ -36,10 +39,14 @@ pub(crate) struct QueuedClient {
     pub(crate) info: Arc<ConnectionInfo>,
     pub(crate) arrival: Arrival,
     arrived_size: usize,
+    /// The client may have given up, and left input in its kernel. That of a Unix socket arrives at once.
+    has_waited: bool,
 }
 
 impl QueuedClient {
-    pub(crate) fn new(stream: Stream, info: Arc<ConnectionInfo>) -> Self {
+    pub(crate) fn new(stream: Stream, info: Arc<ConnectionInfo>, opened_at: Instant) -> Self {
+        let age = stream.time_without_output();
+        let has_waited = age.is_some_and(|age| age >= opened_at.elapsed() + CLIENT_TIMEOUT_MIN);
         let is_closed = stream.has_peer_closed();
         let arrived_size = stream.waiting();
         let arrival = if is_closed {
@@ -55,6 +62,7 @@ impl QueuedClient {
             info,
             arrival,
             arrived_size,
+            has_waited,
         }
     }
 }
@@ -74,7 +82,7 @@ impl Worker {
     }
 
     fn execute_queued(&mut self, client: QueuedClient) {
-        let has_waited = self.can_startup_be_long();
+        let has_waited = client.has_waited && self.can_startup_be_long();
         let is_closed = client.stream.has_peer_closed();
         let key = self.connections.vacant_key();
         self.add_connection(client.stream, client.info);

@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -89,6 +90,12 @@ fn resume_until_listening(server: &Server) {
     assert!(wait_until(|| port_file.exists()), "{}", server.log());
 }
 
+/// Resumes a load, once its clients have waited for long enough to give up.
+fn resume(server: &Server) {
+    std::thread::sleep(Duration::from_millis(100));
+    server.signal(Signal::CONT);
+}
+
 /// A write behind so many requests that a worker would serve other connections first.
 fn late_write(key: &str) -> String {
     "ms filler 1 q\r\nv\r\n".repeat(2000) + &format!("ms {key} 3 q\r\nold\r\n")
@@ -104,7 +111,7 @@ fn an_abandoned_write_does_not_undo_a_later_delete() {
     Client::unix(&server.socket()).send(late_write("unix"));
     let mut retry = node.send("md tcp\r\nmd unix\r\n");
     let _leaked = node.send(late_write("open"));
-    server.signal(Signal::CONT);
+    resume(&server);
 
     pooled.expect("MN\r\n");
     pooled.ask("md open\r\n", "HD\r\n");
@@ -123,7 +130,7 @@ fn more_abandoned_connections_than_the_limit_are_executed_in_order() {
         expected += &number.to_string();
     }
     let mut last = node.send("mg saved v\r\n");
-    server.signal(Signal::CONT);
+    resume(&server);
     last.expect(format!("VA 361\r\n{expected}\r\n"));
 }
 
@@ -143,7 +150,7 @@ fn unfinished_clients_do_not_block_the_queue_and_continue_later() {
     let mut within_line = node.send("mg sav");
     let mut within_value = node.send("ms large 100000\r\nv");
     let mut complete = node.send("mg saved\r\n");
-    server.signal(Signal::CONT);
+    resume(&server);
 
     complete.expect("HD\r\n");
     silent.ask("mn\r\n", "MN\r\n");
@@ -169,7 +176,7 @@ fn an_abandoned_write_does_not_undo_a_delete_over_an_older_connection() {
     }
     Client::unix(&server.socket()).send("ms unix 3\r\nold\r\n");
     pooled.send("md tcp\r\nmd unix\r\n");
-    server.signal(Signal::CONT);
+    resume(&server);
     pooled.expect("HD\r\nHD\r\n");
     pooled.ask("mg tcp\r\nmg unix\r\n", "EN\r\nEN\r\n");
 }
@@ -213,7 +220,7 @@ fn writes_that_had_not_arrived_whole_do_not_undo_a_delete() {
         .map(|(input, cut)| node.send(&input[..*cut]));
     let keys = ["text", "binary", "line", "behind", "before", "cut"];
     pooled.send(keys.map(|key| format!("md {key}\r\n")).concat());
-    server.signal(Signal::CONT);
+    resume(&server);
     pooled.expect("NF\r\nNF\r\nNF\r\nNF\r\nHD\r\nNF\r\n");
 
     for (mut client, (input, cut)) in clients.into_iter().zip(&inputs) {
@@ -232,7 +239,7 @@ fn a_busy_client_whose_socket_was_full_can_soon_write_again() {
     let Some(node) = Node::new() else { return };
     let server = node.begin_load(&[]);
     let mut busy = node.send(late_write("whole"));
-    server.signal(Signal::CONT);
+    resume(&server);
     busy.ask("mg whole\r\n", "HD\r\n");
     assert!(wait_until(|| busy.command("ms new 1\r\nv") == "HD"));
 }
@@ -245,7 +252,7 @@ fn a_client_that_has_waited_with_a_large_request_can_write_at_once() {
     let keys: String = (0..1000).map(|number| format!(" {number:040}")).collect();
     let mut reader = node.send(format!("get{keys}\r\n"));
     let mut writer = node.send(format!("ms large 40000\r\n{}\r\n", "v".repeat(40_000)));
-    server.signal(Signal::CONT);
+    resume(&server);
     for (client, reply) in [(&mut reader, "END\r\n"), (&mut writer, "HD\r\n")] {
         client.expect(reply);
         client.ask("ms saved 1\r\nw\r\n", "HD\r\n");
@@ -258,7 +265,7 @@ fn a_stream_of_writes_that_never_pauses_between_requests_is_soon_stored_again() 
     let Some(node) = Node::new() else { return };
     let server = node.begin_load(&[]);
     let mut stream = node.send(late_write("whole") + "ms next 2\r\nv");
-    server.signal(Signal::CONT);
+    resume(&server);
     assert!(wait_until(|| {
         stream.send("v\r\nms next 2\r\nv");
         stream.line() == "HD"
@@ -273,9 +280,22 @@ fn an_abandoned_write_does_not_undo_a_delete_of_a_client_with_much_input() {
     let mut pooled = node.connect();
     drop(node.send("ms session 3\r\nold\r\n"));
     pooled.send("md session\r\n".to_owned() + &late_write("other"));
-    server.signal(Signal::CONT);
+    resume(&server);
     pooled.expect("HD\r\n");
     pooled.ask("mg session\r\n", "EN\r\n");
+}
+
+#[test]
+fn a_large_write_right_after_the_start_is_stored() {
+    let setup = Setup::new();
+    for _ in 0..20 {
+        let server = setup.start(&[]);
+        let mut client = server.connect();
+        client.send("ms large 100000\r\nv");
+        server.connect().sync();
+        client.ask("v".repeat(99_999) + "\r\n", "HD\r\n");
+        stop(server, Signal::TERM);
+    }
 }
 
 #[test]
@@ -314,7 +334,7 @@ fn a_rival_that_takes_the_port_during_the_load_leaves_the_snapshot_usable() {
     let Some(node) = Node::new() else { return };
     let mut server = node.begin_load(&[LATE]);
     let rival = TcpListener::bind(node.address).expect("a port that is only bound");
-    server.signal(Signal::CONT);
+    resume(&server);
     assert_eq!(server.await_exit().code(), Some(69), "{}", server.log());
     assert!(!server.folder().join("ports").exists());
     drop(rival);
