@@ -6,6 +6,7 @@
 //! **Invariant:** a write that was sent during a load is executed in its connection's turn, or stores nothing. After
 //! the turn, a connection that may have more old input continues as a late session, see `session/overdue.rs`.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -20,10 +21,10 @@ use crate::session::UnseenInput;
 /// A long request, such as a key listing, holds up the queue for at most this long.
 const EXECUTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A client that has connected less than this before the end of the startup has not given up because of it.
-const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+/// The kernel can overstate the age of a connection by one tick of its clock, which takes at most this long.
+const KERNEL_TICK: Duration = Duration::from_millis(10);
 
-/// What a socket shows of its client. The connections are executed in this order.
+/// What a socket shows of its client.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Arrival {
     /// The client has closed its side, so all of its input has arrived.
@@ -39,14 +40,15 @@ pub(crate) struct QueuedClient {
     pub(crate) info: Arc<ConnectionInfo>,
     pub(crate) arrival: Arrival,
     arrived_size: usize,
-    /// The client may have given up, and left input in its kernel. That of a Unix socket arrives at once.
+    /// The client has connected during startup, so it may have given up and left input in its kernel. The input of a
+    /// Unix socket arrives at once.
     has_waited: bool,
 }
 
 impl QueuedClient {
     pub(crate) fn new(stream: Stream, info: Arc<ConnectionInfo>, opened_at: Instant) -> Self {
         let age = stream.time_without_output();
-        let has_waited = age.is_some_and(|age| age >= opened_at.elapsed() + CLIENT_TIMEOUT_MIN);
+        let has_waited = age.is_some_and(|age| age > opened_at.elapsed() + KERNEL_TICK);
         let is_closed = stream.has_peer_closed();
         let arrived_size = stream.waiting();
         let arrival = if is_closed {
@@ -64,6 +66,15 @@ impl QueuedClient {
             arrived_size,
             has_waited,
         }
+    }
+
+    /// Sorts the likeliest to be abandoned first. Only a full socket hides a close.
+    pub(crate) fn order(&self) -> impl Ord + use<> {
+        let is_congested = self.arrival == Arrival::Congested;
+        (
+            self.arrival,
+            Reverse(is_congested.then_some(self.arrived_size)),
+        )
     }
 }
 
