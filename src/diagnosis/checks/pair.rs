@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::replication::names_credential;
-use crate::cluster::replication::{AdminReach, CopyState, PairRole};
+use crate::cluster::replication::{AdminReach, CopyState, PairRole, Refusal};
 use crate::diagnosis::Severity::{Note, Warning};
 use crate::diagnosis::fix::FixSetting::{ItemSize, Memory};
 use crate::diagnosis::fix::fix;
@@ -50,6 +50,10 @@ pub(super) fn pair(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some(pair) = &metrics.cluster.pair else {
         return;
     };
+    // The check `cluster` names this cause, and the advice for a broken link would contradict it.
+    if metrics.cluster.refusal == Some(Refusal::KeepsOwnItems) {
+        return;
+    }
     let diagnoses_before = out.diagnoses.len();
     report_link(pair, out);
     if let Some(primary) = &pair.primary {

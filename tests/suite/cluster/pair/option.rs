@@ -238,6 +238,13 @@ fn a_server_that_is_named_as_the_standby_by_mistake_keeps_its_items() {
         .connect(Role::Standby)
         .find_stat("stats cluster", "refusal");
     assert_eq!(refusal.as_deref(), Some("keeps-own-items"));
+    let standby = pair.address(Role::Standby).to_string();
+    let doctor = crate::support::cli::larder(&standby, &["doctor"], b"").stdout;
+    let doctor = String::from_utf8_lossy(&doctor);
+    assert!(
+        doctor.contains("its new primary") && !doctor.contains("no contact"),
+        "{doctor}"
+    );
 
     for role in Role::BOTH {
         pair.stop(role, Signal::TERM);
