@@ -152,7 +152,7 @@ pub(super) enum ModeRule {
     PairEmpties,
 }
 
-/// A switch for tests. No mode or option turns one off, so [`Policy::test_omits`] is always false in production.
+/// A switch for tests. No mode or option turns one off, so `Policy::test_omits` is always false in production.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Safeguard {
     /// A resync ends with the removal of the replicas that it did not confirm.
