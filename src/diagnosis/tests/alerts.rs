@@ -240,9 +240,12 @@ const EXPOSED: Paging =
 const FENCED: Paging =
     Paging::Exempt("the metrics do not tell this from a start, so LarderNotReady only warns");
 
+const OWN_ITEMS: Paging =
+    Paging::Exempt("the primary serves the clients, so LarderPairSettingsDiffer only warns");
+
 /// One row for each place in `checks` that makes a diagnosis critical.
 #[rustfmt::skip]
-const CRITICAL_CONDITIONS: [(&str, &str, Paging); 15] = [
+const CRITICAL_CONDITIONS: [(&str, &str, Paging); 16] = [
     ("background.rs", "the certificate has expired", Paging::Alerts(&["LarderCertificateEnds"])),
     ("background.rs", "it is about to expire", Paging::Alerts(&["LarderCertificateEnds"])),
     ("clients.rs", "file descriptors ran out", Paging::Alerts(&["LarderDescriptorsShort"])),
@@ -250,6 +253,7 @@ const CRITICAL_CONDITIONS: [(&str, &str, Paging); 15] = [
     ("clients.rs", "connections are running out", Paging::Alerts(&["MemcachedConnectionLimitApproaching"])),
     ("cluster.rs", "another process has taken the node's name", FENCED),
     ("cluster.rs", "peers still know another process by its name", FENCED),
+    ("cluster.rs", "a standby refuses its new primary", OWN_ITEMS),
     ("cluster.rs", "a node is unreachable", Paging::Alerts(&["LarderNodeUnreachable"])),
     ("failures/mod.rs", "most requests fail", Paging::Alerts(&["LarderRequestsFail"])),
     ("memory.rs", "writes lack memory", Paging::Alerts(&["MemcachedOutOfMemoryErrors"])),
