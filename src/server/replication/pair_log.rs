@@ -1,4 +1,5 @@
 //! Log messages about a pair (`--pair`): settings that differ, a lost primary, and which node the clients use.
+//! The warning about items that were discarded after an outage also applies to `--copies`.
 
 use std::time::Duration;
 

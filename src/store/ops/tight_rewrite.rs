@@ -1,8 +1,8 @@
-//! Replaces values in a full store that may not evict, where the memory of the old value is all there is.
+//! Replaces values in a full store that may not evict, by reusing the memory of the replaced item.
 //!
-//! * A value that arrives in parts is collected outside the store. An upload would have to free the old value first,
-//!   and other writes could take that memory.
-//! * If the old value is compressed, a large one is compressed before it is stored, and not later in the background.
+//! * A value that arrives in parts is collected outside the store. An upload would have to free that item first,
+//!   and other writes could take its memory.
+//! * A large value that replaces a compressed one is compressed before it is stored, not later in the background.
 //! * A value that does not fit is compressed thoroughly, which makes up for content that compresses a little worse.
 
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl Store {
         if value.len() <= *SIZES.end() || value.len() > self.compression.size_max() as usize {
             return None;
         }
-        // Either effort may have made the old value, and only the same size is sure to fit.
+        // The replaced item may have been compressed with either effort, and only the same size is sure to fit.
         for effort in [Effort::Fast, Effort::Thorough] {
             let blocks = encode(value, effort)?;
             let stored = self.with_memory(number, MayEvict::AnyItem, now, |shard, attempt| {
