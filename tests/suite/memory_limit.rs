@@ -272,8 +272,7 @@ fn without_evictions_a_full_cache_accepts_rewrites() {
     for option in NO_EVICTION {
         // The first size is received in one piece, and the second is written to the store as it arrives.
         for size in [4000, 100_000] {
-            // A value that the background compression is reading cannot pass on its memory.
-            let server = Server::start(&[option, "-m", "8", "-o", "no_compress"]);
+            let server = Server::start(&[option, "-m", "8"]);
             let mut client = server.connect();
             let text = incompressible(size + 2);
             let set = |key: usize, version: usize, flag: &str| {

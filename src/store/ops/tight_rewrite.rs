@@ -99,6 +99,7 @@ impl Store {
     ) -> Option<PutReply> {
         let number = self.shard_number(key.hash);
         let mut shard = self.lock(number, now);
+        shard.revoke_source_pins(key);
         let old = shard.items.find(key.bytes, key.hash.0)?;
         if !old.header.has(State::COMPRESSED) {
             // The compressed form would need a smaller chunk, and none may be free.
@@ -166,6 +167,7 @@ impl Shard {
             return Ok(None);
         };
         let class = classes.chunk_class(plain_class).class;
+        self.revoke_source_pins(key);
         let old = self.find_for_put(key, put, now);
         let PutDecision::Store { stale: false } = self.items.check_condition(put, old) else {
             return Ok(None);
