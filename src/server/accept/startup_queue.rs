@@ -31,7 +31,7 @@ impl Acceptor {
             waiting.extend(clients.extract_if(.., |client| client.arrival != Arrival::Closed));
             // Closed connections can take all slots, which they free once they are executed. More may be behind them.
             if clients.is_empty() || self.server.connection_limit.has_room() {
-                waiting.sort_by_key(QueuedClient::order);
+                waiting.sort_by_key(|client| client.arrival);
                 clients.append(&mut waiting);
                 return self.execute_queued(clients);
             }

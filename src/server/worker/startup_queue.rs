@@ -6,7 +6,6 @@
 //! **Invariant:** a write that was sent during a load is executed in its connection's turn, or stores nothing. After
 //! the turn, a connection that may have more old input continues as a late session, see `session/overdue.rs`.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,7 +23,7 @@ const EXECUTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The kernel can overstate the age of a connection by one tick of its clock, which takes at most this long.
 const KERNEL_TICK: Duration = Duration::from_millis(10);
 
-/// What a socket shows of its client.
+/// What a socket shows of its client. The connections are executed in this order.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Arrival {
     /// The client has closed its side, so all of its input has arrived.
@@ -66,15 +65,6 @@ impl QueuedClient {
             arrived_size,
             has_waited,
         }
-    }
-
-    /// Sorts the likeliest to be abandoned first. Only a full socket hides a close.
-    pub(crate) fn order(&self) -> impl Ord + use<> {
-        let is_congested = self.arrival == Arrival::Congested;
-        (
-            self.arrival,
-            Reverse(is_congested.then_some(self.arrived_size)),
-        )
     }
 }
 
