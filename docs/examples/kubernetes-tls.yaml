@@ -25,11 +25,9 @@
 #            --tls-server-name cache-larder-0.cache-larder.default.svc.cluster.local \
 #            --user replication --password-file /etc/larder/secrets/replication.password doctor
 #
-# When you or cert-manager renew the certificate or its CA in the Secret, the pods load them as soon as the files have
-# arrived, which can take two minutes. Do not mount the Secret with subPath, because Kubernetes never updates such files.
-# Other changes, such as new users, then need a reload of every pod:
-#
-#        kubectl exec cache-larder-0 -- kill -HUP 1
+# When you or cert-manager change the users, the certificate or its CA in the Secret, the pods load them as soon as the
+# files have arrived, which can take two minutes. Do not mount the Secret with subPath, because Kubernetes never updates
+# such files.
 
 # A cluster without replication does not need this section. If the nodes require client certificates, also set certFile
 # and keyFile.
@@ -41,7 +39,6 @@ extraArgs:
   - --auth-file=/etc/larder/secrets/users
   - --enable-sasl
   - --enable-ssl
-  - --ssl-auto-reload
   - --extended=ssl_chain_cert=/etc/larder/secrets/tls.crt,ssl_key=/etc/larder/secrets/tls.key
 extraVolumes:
   - name: secrets

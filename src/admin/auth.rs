@@ -4,6 +4,8 @@
 //! Without a token, everything else is only served on a local listener, and the `Host` header must name the local host.
 //! That prevents DNS rebinding, in which a foreign web page reaches 127.0.0.1 under its own domain name.
 //!
+//! While the cache requires TLS, other hosts get only health checks and public metrics without TLS.
+//!
 //! Changes always require the token. Because browsers attach saved credentials to requests from any page, a change must
 //! also originate from the admin page itself (CSRF protection).
 
@@ -27,7 +29,7 @@ use crate::util::text_file;
 const FILE_SIZE_MAX: u64 = 1 << 20;
 
 /// Tokens are compared by their hashes, so that the comparison time does not reveal their length.
-type TokenHash = [u8; 32];
+pub(crate) type TokenHash = [u8; 32];
 
 #[derive(Clone)]
 pub struct AdminAuth {
@@ -60,6 +62,8 @@ named_enum! {
         Token = "Unauthorized: reload the page, enter any name, and the token of --admin-token-file as password. Programs send it as Bearer token.\n",
         OtherHost = "Forbidden: the Host header names another host\n",
         OtherOrigin = "Forbidden: requested by another site, or by a program without a Bearer token\n",
+        /// The cache requires TLS, and another host has connected without it.
+        PlainText = "Forbidden: this server requires TLS; use https://\n",
         ReadOnly = "Forbidden: changes need --admin-token-file\n",
         /// No token is configured and the listener is reachable from other hosts, so only [`AccessLevel::Public`] is
         /// served.
@@ -71,9 +75,11 @@ impl AccessRefusal {
     pub(super) fn answer(self) -> Response {
         let status = match self {
             Self::Token => HttpStatus::Unauthorized,
-            Self::OtherHost | Self::OtherOrigin | Self::ReadOnly | Self::PublicOnly => {
-                HttpStatus::Forbidden
-            }
+            Self::OtherHost
+            | Self::OtherOrigin
+            | Self::PlainText
+            | Self::ReadOnly
+            | Self::PublicOnly => HttpStatus::Forbidden,
         };
         Response::text(status, self.name())
     }
@@ -103,10 +109,18 @@ impl AdminAuth {
 
     /// Reloads the token file. On error, the old token remains valid.
     pub fn reload(&self) -> Result<(), String> {
-        if let Some(token) = &self.token {
-            token.hash.store(load(&token.path)?.into());
+        self.read_token().map(|hash| self.install_token(hash))
+    }
+
+    /// Reads the token file, if there is one, without changing anything.
+    pub(crate) fn read_token(&self) -> Result<Option<TokenHash>, String> {
+        self.token.as_ref().map(|it| load(&it.path)).transpose()
+    }
+
+    pub(crate) fn install_token(&self, hash: Option<TokenHash>) {
+        if let Some((token, hash)) = self.token.as_ref().zip(hash) {
+            token.hash.store(hash.into());
         }
-        Ok(())
     }
 
     /// Checks host, origin and token.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::actions;
-use super::auth::{AccessLevel, AdminAuth};
+use super::auth::{AccessLevel, AccessRefusal, AdminAuth};
 use super::http::{HttpRequest, HttpStatus, Method, Response};
 use super::prometheus_text::{self, Page};
 use super::state::{AdminState, NotReady, Phase};
@@ -75,11 +75,13 @@ const ACTIONS: &[Route<actions::AdminAction>] = routes! {
 };
 
 /// Counts and authorizes a request, and answers it if it is refused or is a health check. This takes no lock that a
-/// report can hold. All other requests must then be passed to [`answer`].
+/// report can hold. All other requests must then be passed to [`answer`]. `is_exposed` says that the request has come
+/// from another host without TLS.
 pub(super) fn answer_at_once(
     state: &AdminState,
     auth: &AdminAuth,
     request: &HttpRequest<'_>,
+    is_exposed: bool,
 ) -> Option<Response> {
     let is_health_check = matches!(request.path, "/healthz" | "/readyz");
     let level = match request.path {
@@ -90,7 +92,16 @@ pub(super) fn answer_at_once(
         _ => AccessLevel::Read,
     };
     state.requests.add(1);
-    if let Err(refusal) = auth.authorize(request, level) {
+    // This comes first, because the other refusal would make a browser ask for the token, and send it.
+    let lacks_tls = is_exposed
+        && level != AccessLevel::Public
+        && state.shared.settings.effective().tls.is_required();
+    let access = if lacks_tls {
+        Err(AccessRefusal::PlainText)
+    } else {
+        auth.authorize(request, level)
+    };
+    if let Err(refusal) = access {
         state.denied.add(1);
         return Some(refusal.answer());
     }

@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::tls::verify;
+use super::tls::{TlsUse, verify};
 use super::{Config, Listen};
 
 /// Returns a warning for each replication credential that is missing or cannot work.
@@ -15,9 +15,9 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         return Vec::new();
     };
     // `None` is plaintext, which sorts before the client certificate modes.
-    let modes = listeners.iter().map(|listen| config.tls_of(listen));
-    let weakest = modes.clone().min().flatten();
-    let strongest = modes.max().flatten();
+    let uses = listeners.iter().map(|listen| tls_use(config, listen));
+    let weakest = uses.clone().map(TlsUse::required).min().flatten();
+    let strongest = uses.map(TlsUse::offered).max().flatten();
 
     let credentials = &config.cluster.copies_credentials;
     let has_certificate = credentials.cert_file.is_some();
@@ -28,7 +28,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         ),
         (
             strongest.is_none() && credentials.ca_file.is_some(),
-            "it has no TLS on its advertised port; enable TLS there (-Z), or remove --replication-ca",
+            "it has no TLS on its advertised port; enable TLS there (--tls), or remove --replication-ca",
         ),
         (
             weakest >= Some(verify::REQUIRE) && !has_certificate,
@@ -70,7 +70,11 @@ fn may_authenticate_by_certificate(config: &Config, listeners: &[Listen]) -> boo
     config.cluster.copies_credentials.cert_file.is_some()
         && listeners
             .iter()
-            .any(|listen| config.tls_of(listen) >= Some(verify::REQUEST))
+            .any(|listen| tls_use(config, listen).offered() >= Some(verify::REQUEST))
+}
+
+const fn tls_use(config: &Config, listen: &Listen) -> TlsUse {
+    config.tls.policy().of_listener(listen.tls)
 }
 
 /// Returns the listeners that peers may connect to: those on the advertised port, and among them the ones that other

@@ -192,17 +192,27 @@ fn check_tls(config: &Config) -> Result<(), String> {
         let mut all = config.listen.iter();
         all.find(|listen| listen.tls.is_some_and(|tls| modes.contains(&tls)))
     };
-    if !tls.enabled {
+    if tls.verify_mode >= verify::REQUIRE && !tls.is_required() {
+        return Err(format!(
+            "-o ssl_verify_mode={}: clients without TLS would need no certificate; write `tls required` (-Z), or \
+             `ssl-verify-mode 1` until all clients use TLS",
+            tls.verify_mode
+        ));
+    }
+    if !tls.is_enabled() {
         return match listener(&[ListenTls::Basic, ListenTls::Mutual]) {
             Some(listen) => Err(format!("-l {listen}: TLS needs -Z")),
             None => Ok(()),
         };
     }
+    let option = if tls.is_required() { "-Z" } else { "--tls" };
     if tls.chain_cert.is_none() {
-        return Err("-Z: TLS needs a certificate, -o ssl_chain_cert=FILE".to_owned());
+        return Err(format!(
+            "{option}: TLS needs a certificate, -o ssl_chain_cert=FILE"
+        ));
     }
     if config.tcp_port == 0 && config.unix_socket.is_none() {
-        return Err("-Z: TLS needs a TCP port; set one with -p".to_owned());
+        return Err(format!("{option}: TLS needs a TCP port; set one with -p"));
     }
     if tls.ca_cert.is_none() && tls.verify_mode >= verify::REQUIRE {
         return Err(format!(
@@ -269,7 +279,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
              disables TCP",
         ),
         (
-            config.tcp_port == 0 && tls.enabled && config.unix_socket.is_some(),
+            config.tcp_port == 0 && tls.is_enabled() && config.unix_socket.is_some(),
             "-Z: no effect, connections to the Unix socket are not encrypted",
         ),
         (
@@ -289,15 +299,15 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
             "-o ssl_min_version: TLS 1.0 and 1.1 are not supported, the minimum is TLS 1.2",
         ),
         (
-            !tls.enabled && (has_unused_files || tls.verify_mode != verify::NONE),
-            "-o ssl_*: connections are not encrypted; enable TLS with -Z",
+            !tls.is_enabled() && (has_unused_files || tls.verify_mode != verify::NONE),
+            "-o ssl_*: connections are not encrypted; enable TLS with -Z or --tls",
         ),
         (
-            tls.enabled && config.udp_port != 0,
+            tls.is_enabled() && config.udp_port != 0,
             "-U: UDP is not encrypted, TLS is for TCP only",
         ),
         (
-            tls.enabled && tls.verify_mode == verify::REQUEST && tls.ca_cert.is_none(),
+            tls.is_enabled() && tls.verify_mode == verify::REQUEST && tls.ca_cert.is_none(),
             "-o ssl_verify_mode=1: no effect without -o ssl_ca_cert=FILE",
         ),
         (

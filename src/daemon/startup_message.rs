@@ -86,7 +86,7 @@ pub(super) fn terminal(config: &Config, server: &Server, admin: Option<&str>) ->
         let peer = member.peer().address();
         rows.push(("Pair", format!("{role}; the other node is {peer}")));
     }
-    let is_open = config.users_file().is_none() && !config.tls.enabled;
+    let is_open = config.users_file().is_none() && !config.tls.is_required();
     if is_open && let Some(address) = server.tcp_addresses.first() {
         let ip = address.ip();
         let port = address.port();

@@ -208,7 +208,7 @@ mod tests {
         for (settings, keeps_items) in [
             (&[UdpPort][..], true),
             (&[GrowthFactor], true),
-            (&[Tls], false),
+            (&[Tls], true),
             (&[Listen, UsersFile], false),
         ] {
             let cost = cost(settings, true);

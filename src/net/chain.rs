@@ -2,11 +2,15 @@
 
 use super::trusted_certificates::Certificates;
 use super::x509::{Certificate, Validity};
+use crate::time::unix_us;
+
+pub(crate) fn now_unix_s() -> i64 {
+    (unix_us() / 1_000_000).cast_signed()
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Chain {
     certificates: Certificates,
-    own_validity: Validity,
     /// That of the certificate which expires first.
     validity: Validity,
     /// The start of the certificate which becomes valid last.
@@ -25,7 +29,6 @@ impl Chain {
             intermediates.partition(|it| it.not_after_unix_s >= now_unix_s);
         counted.insert(0, own);
         Some(Self {
-            own_validity: own,
             validity: *counted.iter().min_by_key(|it| it.not_after_unix_s)?,
             valid_from_unix_s: counted.iter().map(|it| it.not_before_unix_s).max()?,
             has_expired_intermediate: !expired.is_empty(),
@@ -33,27 +36,22 @@ impl Chain {
         })
     }
 
-    pub(crate) const fn certificates(&self) -> &Certificates {
-        &self.certificates
-    }
-
     /// The validity of the certificate that expires first.
     pub(crate) const fn validity(&self) -> Validity {
         self.validity
     }
 
-    /// The validity of the first certificate alone.
-    pub(crate) const fn own_validity(&self) -> Validity {
-        self.own_validity
-    }
-
-    pub(crate) fn is_valid_at(&self, unix_s: i64) -> bool {
-        (self.valid_from_unix_s..self.validity.not_after_unix_s).contains(&unix_s)
-    }
-
-    /// Clients may need that intermediate, so such a chain is no replacement while the other one works.
-    pub(crate) const fn adds_expired_intermediate_to(&self, other: &Self) -> bool {
-        self.has_expired_intermediate && !other.has_expired_intermediate
+    /// Fails if clients could reject this chain, so that it must not replace `current` unasked.
+    pub(crate) fn check_replaces(&self, current: &Self, unix_s: i64) -> Result<(), &'static str> {
+        if unix_s < self.valid_from_unix_s {
+            Err("the new certificate is not valid yet")
+        } else if unix_s >= self.validity.not_after_unix_s {
+            Err("the new certificate has expired")
+        } else if self.has_expired_intermediate && !current.has_expired_intermediate {
+            Err("an intermediate of the new certificate has expired")
+        } else {
+            Ok(())
+        }
     }
 
     pub(super) const fn has_expired_intermediate(&self) -> bool {

@@ -76,16 +76,6 @@ pub(crate) fn client_config(
     }))
 }
 
-/// Whether a client that trusts these certificates accepts a server's chain now, if it has the right name.
-pub(crate) fn verifies(trusted: Certificates, chain: &[CertificateDer<'_>]) -> bool {
-    let verifier = TrustedServers::new(trusted, Arc::default());
-    chain.split_first().is_some_and(|(own, intermediates)| {
-        ParsedCertificate::try_from(own)
-            .and_then(|parsed| verifier.verify_issuer(own, &parsed, intermediates, UnixTime::now()))
-            .is_ok()
-    })
-}
-
 /// Overrides an unknown-issuer error if the certificate itself is listed in `trusted`.
 fn accept_trusted(
     result: Result<(), Error>,

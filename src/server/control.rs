@@ -16,10 +16,11 @@ use super::cluster::ClusterMessage;
 use super::storage::flash::FlashReader;
 use super::storage::snapshot::Snapshots;
 use super::worker::connection_table::{
-    ConnectionInfo, ConnectionSlot, ConnectionTable, ThreadKind, ip_and_port,
+    ConnectionInfo, ConnectionSlot, ConnectionTable, ListenerInfo, ThreadKind, ip_and_port,
 };
 use super::worker::mailbox::{Mailbox, ThreadExited, WakeConnection, WorkerMessage};
 use crate::config::log_level;
+use crate::config::tls::{TlsPolicy, TlsUse};
 use crate::net::stream::Stream;
 use crate::net::tls::ServerTls;
 use crate::session::flash::tier::FlashRead;
@@ -52,12 +53,10 @@ pub struct RunningServer {
     pub(super) connection_limit: ConnectionLimit,
     pub(super) connection_table: Arc<ConnectionTable>,
     pub(super) workers: Vec<Arc<Mailbox>>,
-    /// TLS handshake threads. Empty if no listener has TLS.
+    /// TLS handshake threads.
     pub(super) handshakers: Vec<Arc<Mailbox>>,
     pub(super) counters: Vec<Arc<Counters>>,
-    pub(super) tls: Option<Arc<ServerTls>>,
-    /// Certificates of the admin listener.
-    pub(super) certificates: Option<Arc<ServerTls>>,
+    pub(crate) tls: Arc<ServerTls>,
     pub(super) snapshots: Option<Arc<Snapshots>>,
     pub(super) flash: Option<Arc<FlashReader>>,
 }
@@ -77,9 +76,9 @@ impl RunningServer {
         self.is_handing_over.swap(false, Ordering::Relaxed)
     }
 
-    /// The TLS configurations of the cache listeners and the admin listener, which are refreshed together.
-    pub(super) fn listener_tls(&self) -> Vec<Arc<ServerTls>> {
-        self.tls.iter().chain(&self.certificates).cloned().collect()
+    /// What a listener does about TLS now.
+    pub(super) fn tls_of(&self, listener: &ListenerInfo) -> TlsUse {
+        self.tls.of_listener(listener.tls)
     }
 
     /// The mailbox of a worker, or of its TLS handshake thread.
@@ -92,7 +91,7 @@ impl RunningServer {
 
     /// Hands a connection that has just been accepted to the first thread that serves it.
     pub(super) fn dispatch(&self, stream: Stream, info: Arc<ConnectionInfo>) {
-        let thread = match info.accepted.listener.tls {
+        let thread = match self.tls_of(&info.accepted.listener).required() {
             Some(_) => ThreadKind::Handshake,
             None => ThreadKind::Worker,
         };
@@ -155,6 +154,14 @@ impl ServerControl for Arc<RunningServer> {
         self.connection_limit.set(limit);
     }
 
+    fn set_tls_policy(&self, policy: TlsPolicy) {
+        self.tls.set_policy(policy);
+        for worker in &self.workers {
+            // A worker that has exited has no connections.
+            let _ = worker.post(WorkerMessage::TlsPolicy);
+        }
+    }
+
     fn connections(&self, now: Now, after: i32) -> (Vec<ClientReport>, Option<i32>) {
         self.connection_table
             .sockets(now.uptime_s, &self.current(), after)
@@ -195,11 +202,12 @@ impl ServerControl for Arc<RunningServer> {
     }
 
     fn refresh_certificates(&self, now: Now) -> Result<(), String> {
-        let all = self.listener_tls();
-        if all.is_empty() {
+        if self.tls.material().is_none() {
             return Err("TLS is not enabled".to_owned());
         }
-        ServerTls::refresh(&all, now.uptime_s).map_err(|error| error.to_string())
+        self.tls
+            .refresh(now.uptime_s)
+            .map_err(|error| error.to_string())
     }
 
     fn waker(&self, worker: usize, connection: usize) -> Waker {
@@ -248,14 +256,11 @@ impl ServerControl for Arc<RunningServer> {
             reserved_fds: self.counters.len() as u64 * DESCRIPTORS_PER_WORKER,
             curr_connections: self.connection_limit.open() as u64,
             total_connections,
-            tls: self.tls.as_ref().map(|tls| {
-                let validity = tls.validity();
-                TlsFacts {
-                    refreshed_s: tls.refreshed_s(),
-                    refresh_failures: tls.refresh_failures(),
-                    not_before_unix_s: validity.not_before_unix_s,
-                    not_after_unix_s: validity.not_after_unix_s,
-                }
+            tls: self.tls.validity().map(|validity| TlsFacts {
+                refreshed_s: self.tls.refreshed_s(),
+                refresh_failures: self.tls.refresh_failures(),
+                not_before_unix_s: validity.not_before_unix_s,
+                not_after_unix_s: validity.not_after_unix_s,
             }),
             snapshot: self.snapshots.as_ref().map(|snapshots| snapshots.stats()),
         }

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{FIRST_UPTIME_S, ListUpdater, Server, StartError, StorageSecret, open_authenticator};
+use super::{ListUpdater, Server, StartError, StorageSecret, open_authenticator};
 use crate::config::Config;
-use crate::net::tls::ServerTls;
+use crate::net::tls::Material;
 
 /// Files that are loaded together.
 #[derive(Clone, Copy)]
@@ -28,7 +28,8 @@ impl InputFiles {
         let etcd = &cluster.etcd.credentials;
         let paths = match self {
             Self::Users => return config.users_file().into_iter().collect(),
-            Self::Certificates if tls.enabled => vec![&tls.chain_cert, &tls.key, &tls.ca_cert],
+            Self::Certificates if tls.is_enabled() => vec![&tls.chain_cert, &tls.key, &tls.ca_cert],
+            Self::Certificates if config.admin_tls => vec![&tls.chain_cert, &tls.key],
             Self::Certificates => Vec::new(),
             Self::StorageKey => vec![&config.storage_key_file],
             Self::NodeSource => vec![
@@ -49,9 +50,7 @@ impl Server {
     pub(crate) fn check_input(files: InputFiles, config: &Config) -> Result<(), StartError> {
         match files {
             InputFiles::Users => open_authenticator(config).map(drop),
-            InputFiles::Certificates => ServerTls::load(config, FIRST_UPTIME_S)
-                .map(drop)
-                .map_err(StartError::new),
+            InputFiles::Certificates => Material::of(config).map(drop).map_err(StartError::new),
             InputFiles::StorageKey => StorageSecret::load(config).map(drop),
             InputFiles::NodeSource => ListUpdater::open(config).map(drop),
         }

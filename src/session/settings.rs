@@ -31,7 +31,8 @@ pub struct Settings {
     effective: ArcSwap<Config>,
     /// The open files that the configured connection limit needs, if a lack of them has lowered the effective one.
     pub(crate) needed_open_files: Mutex<Option<u64>>,
-    /// The parts of the last reload that failed. The reasons are only logged, because they can quote private files.
+    /// The parts that the last reload could not apply, or whose files have changed since and are broken. The reasons
+    /// are only logged, because they can quote private files.
     pub(crate) failed_reload_parts: Mutex<Vec<&'static str>>,
     /// The settings whose change a reload has seen, and that need a restart.
     pub(crate) pending_settings: Mutex<Vec<&'static str>>,
@@ -168,6 +169,9 @@ impl Shared {
         self.hub.set_bit(DETAIL, new.stats_detail);
         if new.conn_limit != old.conn_limit {
             self.server.set_conn_limit(new.conn_limit);
+        }
+        if new.tls.policy() != old.tls.policy() {
+            self.server.set_tls_policy(new.tls.policy());
         }
         if new.verbosity != old.verbosity {
             self.server.set_verbosity(new.verbosity);

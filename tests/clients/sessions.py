@@ -4,6 +4,7 @@ tests/suite/cluster/replication.rs describes arguments, input and output. The fi
 """
 
 import os
+import ssl
 import sys
 
 import pylibmc
@@ -13,13 +14,18 @@ library, count, *servers = sys.argv[1:]
 # Both libraries retry a dead node after this time, which fails more requests. A slow test outlasts the usual 60 seconds.
 DEAD_TIMEOUT_S = 3600
 if library == "pymemcache":
-    cache = HashClient(servers, retry_attempts=0, ignore_exc=True, default_noreply=False, dead_timeout=DEAD_TIMEOUT_S)
+    ca = os.environ.get("LARDER_TEST_CA")
+    tls = ssl.create_default_context(cafile=ca) if ca else None
+    cache = HashClient(
+        servers, retry_attempts=0, ignore_exc=True, default_noreply=False, dead_timeout=DEAD_TIMEOUT_S, tls_context=tls
+    )
 else:
     # With the default timeouts, a live node on a busy host can be taken for dead.
     timeout_ms = int(os.environ["LARDER_TEST_TIMEOUT_S"]) * 1000
     timeouts = {"dead_timeout": DEAD_TIMEOUT_S, "connect_timeout": timeout_ms, "_poll_timeout": timeout_ms}
     cache = pylibmc.Client(servers, behaviors={"ketama": True, "remove_failed": 1, **timeouts})
-keys = [f"session:{number}" for number in range(int(count))]
+prefix = os.environ.get("LARDER_TEST_KEY_PREFIX", "session:")
+keys = [f"{prefix}{number}" for number in range(int(count))]
 
 
 def read(key: str) -> bytes | None:

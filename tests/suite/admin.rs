@@ -61,7 +61,7 @@ fn response(client: &mut Client) -> HttpResponse {
 }
 
 /// Sends a GET on a new connection.
-fn get_with(address: SocketAddr, path: &str, headers: &str) -> HttpResponse {
+pub(crate) fn get_with(address: SocketAddr, path: &str, headers: &str) -> HttpResponse {
     request(address, "GET", path, headers)
 }
 

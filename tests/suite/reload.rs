@@ -132,6 +132,13 @@ fn every_file_can_fail_a_reload() {
     damage_and_repair(&options, &authority.path("server", "key"), "certificates");
 }
 
+/// A reload that cannot apply such settings fails, even if a restart could.
+fn adds_protection(settings: &str) -> bool {
+    ["auth-file", "admin-token-file", "enable-ssl"]
+        .iter()
+        .any(|name| settings.starts_with(name))
+}
+
 #[test]
 fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
     let config = text_file("");
@@ -152,7 +159,10 @@ fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
         (format!("auth-file {valid}"), true),
         // systemd provides a new credential only at the next start.
         (format!("auth-file {second}/users"), true),
-        (format!("enable-ssl\nssl-chain-cert {valid}"), false),
+        (
+            format!("enable-ssl\nssl-chain-cert {valid}\nauth-file {valid}"),
+            false,
+        ),
         (
             format!("admin-token-file {first}/missing\nadmin 127.0.0.1:0"),
             false,
@@ -164,7 +174,8 @@ fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
         let before = server.log().len();
-        assert_eq!(try_reload(&server, &environment), is_usable, "{settings}");
+        let succeeds = is_usable && !adds_protection(&settings);
+        assert_eq!(try_reload(&server, &environment), succeeds, "{settings}");
         let log = server.log().split_off(before);
         assert_eq!(
             log.contains("the next start would fail"),
@@ -192,11 +203,11 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
             false,
         ),
         (
-            format!("enable-ssl\nssl-chain-cert {file}\nssl-key {file}"),
+            format!("enable-ssl\nssl-chain-cert {file}\nssl-key {file}\nadmin-tls"),
             true,
         ),
         (
-            format!("enable-ssl\nssl-chain-cert {file}.missing\nssl-key {file}"),
+            format!("enable-ssl\nssl-chain-cert {file}.missing\nssl-key {file}\nadmin-tls"),
             false,
         ),
         // This file is opened after the switch of the user.
@@ -206,7 +217,8 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
         let before = server.log().len();
-        assert_eq!(unit.try_reload(&server), is_usable, "{settings}");
+        let succeeds = is_usable && !adds_protection(&settings);
+        assert_eq!(unit.try_reload(&server), succeeds, "{settings}");
         let log = server.log().split_off(before);
         let has_failed = log.contains("the next start would fail");
         assert_eq!(has_failed, !is_usable, "{settings}: {log}");

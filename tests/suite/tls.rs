@@ -53,7 +53,7 @@ fn expect(stream: &mut Stream, reply: &[u8]) {
     assert!(got == reply, "{}", String::from_utf8_lossy(&got));
 }
 
-fn is_served(config: &Arc<ClientConfig>, address: SocketAddr) -> bool {
+pub(crate) fn is_served(config: &Arc<ClientConfig>, address: SocketAddr) -> bool {
     let mut stream = connect(config, address);
     let mut reply = [0; 4];
     stream.write_all(b"mn\r\n").is_ok()

@@ -1,4 +1,4 @@
-//! Renewed certificates are loaded without a reload.
+//! Changed certificates, users and tokens are loaded without a reload.
 #![allow(
     clippy::unwrap_used,
     reason = "a test that cannot be set up has failed"
@@ -7,7 +7,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,15 +17,17 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
-use crate::admin::admin_address;
+use crate::acl::log_in;
+use crate::admin::{admin_address, get_with};
 use crate::support::cli::larder_ok;
-use crate::support::process::{test_timeout, wait_until};
+use crate::support::process::{is_root, test_timeout, wait_until};
 use crate::support::server::free_port;
-use crate::support::{Authority, Server};
+use crate::support::tier::skip;
+use crate::support::{Authority, Server, path_text, text_file};
 use crate::tls::connect;
 
 const DAY: Duration = Duration::from_secs(86_400);
-const FAILURE: &str = "cannot load a renewed certificate";
+const FAILURE: &str = "cannot load the changed certificates";
 
 fn expiring_in(days: u32) -> Authority {
     let authority = Authority::new();
@@ -86,13 +88,15 @@ fn all_listeners_follow_swapped_symlinks() {
 }
 
 #[test]
-fn staged_files_wait_for_a_reload() {
-    let authority = expiring_in(31);
+fn without_auto_reload_changed_files_wait_for_a_reload() {
+    let authority = expiring_in(1);
     let old = on_disk(&authority, "server");
-    let server = Server::start(&["-Z", "-o", &authority.words()]);
+    let server = Server::start(&["-Z", "-o", &authority.words(), "--ssl-auto-reload=no"]);
     authority.sign("server");
     await_polls();
     assert_eq!(presented(&authority, server.address()), old);
+    server.signal(Signal::HUP);
+    await_renewal(&authority, server.address());
 }
 
 /// Replaces files of `to` with those of `from`.
@@ -102,7 +106,6 @@ fn install(from: &Authority, to: &Authority, files: &[(&str, &str)]) {
     }
 }
 
-const SERVER_FILES: [(&str, &str); 2] = [("server", "pem"), ("server", "key")];
 const CA_FILE: [(&str, &str); 1] = [("ca", "pem")];
 
 fn accepts(authority: &Authority, client: Option<&str>, address: SocketAddr) -> bool {
@@ -111,16 +114,10 @@ fn accepts(authority: &Authority, client: Option<&str>, address: SocketAddr) -> 
 }
 
 #[test]
-fn with_auto_reload_any_valid_change_is_loaded() {
+fn any_valid_change_is_loaded() {
     let authority = Authority::new();
     let words = authority.words();
-    let server = Server::start(&[
-        "-Z",
-        "-o",
-        &words,
-        "--ssl-verify-mode=1",
-        "--ssl-auto-reload",
-    ]);
+    let server = Server::start(&["-Z", "-o", &words, "--ssl-verify-mode=1"]);
     authority.sign_for("server", DAY * 90);
     await_renewal(&authority, server.address());
 
@@ -128,12 +125,15 @@ fn with_auto_reload_any_valid_change_is_loaded() {
     authority.sign_for("server", Duration::ZERO);
     await_polls();
     assert_eq!(presented(&authority, server.address()), valid);
+    assert!(wait_until(|| server
+        .log()
+        .contains("the new certificate has expired")));
 }
 
 #[test]
-fn with_auto_reload_a_chain_with_an_expired_intermediate_waits() {
+fn a_chain_with_an_expired_intermediate_waits() {
     let authority = Authority::new();
-    let server = Server::start(&["-Z", "-o", &authority.words(), "--ssl-auto-reload"]);
+    let server = Server::start(&["-Z", "-o", &authority.words()]);
     authority.sign_for("intermediate", Duration::ZERO);
     await_polls();
     let chain =
@@ -146,17 +146,11 @@ fn with_auto_reload_a_chain_with_an_expired_intermediate_waits() {
 }
 
 #[test]
-fn with_auto_reload_a_new_ca_alone_is_loaded() {
+fn a_new_ca_alone_is_loaded() {
     let authority = Authority::new();
     authority.sign("shop");
     let words = authority.words();
-    let server = Server::start(&[
-        "-Z",
-        "-o",
-        &words,
-        "--ssl-verify-mode=2",
-        "--ssl-auto-reload",
-    ]);
+    let server = Server::start(&["-Z", "-o", &words, "--ssl-verify-mode=2"]);
     assert!(accepts(&authority, Some("shop"), server.address()));
     install(&Authority::new(), &authority, &CA_FILE);
     assert!(wait_until(|| !accepts(
@@ -166,33 +160,57 @@ fn with_auto_reload_a_new_ca_alone_is_loaded() {
     )));
 }
 
-/// Starts a node that would replicate with the CA file of `peers`.
-fn start_replicating(own: &Authority, peers: &Authority) -> Server {
-    let ca = format!("--replication-ca={}", peers.path("ca", "pem").display());
-    let replication = ["--copies=s:=dalli", "--cluster-state=FOLDER/nodes", &ca];
-    Server::start(&[&["-Z", "-o", &own.words()], &replication[..]].concat())
+#[test]
+fn a_replaced_password_stops_working_and_a_broken_file_changes_nothing() {
+    let users = text_file("shop:leaked\nops:secret\n");
+    let server = Server::start(&["-Y", path_text(users.path())]);
+    let logs_in = |password: &str| {
+        let request = format!("set _ 0 0 {}\r\nshop {password}", 5 + password.len());
+        server.connect().command(&request) == "STORED"
+    };
+    let mut operator = server.connect();
+    log_in(&mut operator, "ops", "secret");
+    let mut await_failed_parts = |parts| {
+        let is_reported = wait_until(|| {
+            operator
+                .find_stat("stats larder", "failed_reload_parts")
+                .as_deref()
+                == Some(parts)
+        });
+        assert!(is_reported, "{}", server.log());
+    };
+    fs::write(users.path(), "shop:fresh\nops:secret\nuser nobody +@none\n").unwrap();
+    await_failed_parts("users");
+    assert!(logs_in("leaked") && !logs_in("fresh"));
+    fs::write(users.path(), "shop:fresh\nops:secret\n").unwrap();
+    await_failed_parts("none");
+    assert!(logs_in("fresh") && !logs_in("leaked"));
 }
 
 #[test]
-fn a_certificate_follows_the_ca_of_replication() {
-    let authority = Authority::new();
-    let server = start_replicating(&authority, &authority);
-    let renewed = Authority::new();
-    install(&renewed, &authority, &SERVER_FILES);
-    await_polls();
-    assert!(accepts(&authority, None, server.address()));
-    install(&renewed, &authority, &CA_FILE);
-    assert!(wait_until(|| accepts(&renewed, None, server.address())));
+fn a_replaced_admin_token_stops_working() {
+    let [old, new] = ["0123456789abcdef", "fedcba9876543210"];
+    let file = text_file(old);
+    let (_server, admin) = crate::admin::start(&["--admin-token-file", path_text(file.path())]);
+    let status =
+        |token| get_with(admin, "/api", &format!("Authorization: Bearer {token}\r\n")).status;
+    fs::write(file.path(), new).unwrap();
+    assert!(wait_until(|| status(new) == 200));
+    assert_eq!(status(old), 401);
 }
 
 #[test]
-fn staged_files_wait_although_the_ca_of_replication_verifies_only_them() {
+fn files_that_only_root_can_see_do_not_count_as_changed() {
+    if !is_root() {
+        return skip("this test needs root");
+    }
     let authority = Authority::new();
-    let staged = Authority::new();
-    let server = start_replicating(&authority, &staged);
-    install(&staged, &authority, &SERVER_FILES);
+    let directory = authority.path("ca", "pem").with_file_name("");
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o700)).unwrap();
+    let (server, _) = Server::start_with_tls_port(&authority, &["-u", "nobody"]);
     await_polls();
-    assert!(accepts(&authority, None, server.address()));
+    await_polls();
+    assert!(!server.log().contains(FAILURE), "{}", server.log());
 }
 
 #[test]
@@ -244,8 +262,6 @@ fn an_incomplete_renewal_is_logged_once_and_leaves_no_warning() {
     );
     assert_eq!(presented(&authority, address), old);
     assert!(has_stat("tls_refresh_failures", "0"));
-
-    server.signal(Signal::HUP);
     assert!(wait_until(|| has_stat(
         "failed_reload_parts",
         "certificates"
@@ -276,7 +292,7 @@ fn expect_renewed_client_certificate(option: &str, flags: impl FnOnce(SocketAddr
         connection.peer_certificates()?.first().cloned()
     };
 
-    authority.sign_for("node", DAY);
+    authority.sign("node");
     let mut flags = flags(listener.local_addr().unwrap());
     for (suffix, name, ending) in [
         ("ca", "ca", "pem"),

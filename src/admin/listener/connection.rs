@@ -1,12 +1,16 @@
 //! A connection of the admin listener: reads requests, sends responses.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::admin::http::{self, HttpRequest, Method, Persistence, Response};
+use crate::config::tls::verify;
 use crate::limits::{ADMIN_HEAD_SIZE_MAX, ADMIN_KEEP_ALIVE_S, ADMIN_REQUEST_TIMEOUT_S};
 use crate::net::socket::{Received, Sent};
 use crate::net::stream::Stream;
+use crate::net::tls::{HANDSHAKE_RECORD, ServerTls};
+use crate::time::FIRST_UPTIME_S;
 
 /// Next step for a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -38,6 +42,8 @@ pub(super) struct AdminConnection {
     stream: Stream,
     /// `None` for unix sockets.
     pub(super) client: Option<SocketAddr>,
+    /// Until the first input, which decides whether the client uses TLS.
+    offered_tls: Option<Arc<ServerTls>>,
     /// Received bytes that have not been answered yet, at most `ADMIN_HEAD_SIZE_MAX`.
     input: Vec<u8>,
     output: Vec<u8>,
@@ -62,6 +68,7 @@ impl AdminConnection {
         Self {
             stream,
             client,
+            offered_tls: None,
             input: Vec::new(),
             output: Vec::new(),
             sent: 0,
@@ -72,6 +79,32 @@ impl AdminConnection {
             awaited: None,
             is_waiting: false,
         }
+    }
+
+    /// Lets the client begin a handshake, if the server has a certificate by then.
+    pub(super) fn offer_tls(&mut self, tls: Arc<ServerTls>) {
+        self.offered_tls = Some(tls);
+    }
+
+    /// Treats all input, including what has been received, as TLS.
+    pub(super) fn begin_tls(&mut self, tls: &ServerTls) -> ConnectionFate {
+        let received = std::mem::take(&mut self.input);
+        match tls.begin(verify::NONE, received, FIRST_UPTIME_S) {
+            Ok(tls) => {
+                self.stream.secure(tls);
+                ConnectionFate::Again
+            }
+            Err(error) => {
+                log::debug!("admin connection closed: cannot start TLS: {error}");
+                ConnectionFate::Close
+            }
+        }
+    }
+
+    /// Whether requests and responses cross the network in plain text.
+    pub(super) fn is_exposed(&self) -> bool {
+        let is_remote = |client: SocketAddr| !client.ip().to_canonical().is_loopback();
+        self.client.is_some_and(is_remote) && !self.stream.is_secured()
     }
 
     /// Whether the last response has been sent.
@@ -207,7 +240,10 @@ impl AdminConnection {
                     self.last_progress_at = now;
                 }
                 self.input.extend_from_slice(&room[filled..filled + count]);
-                ConnectionFate::Again
+                match self.offered_tls.take() {
+                    Some(tls) if room[0] == HANDSHAKE_RECORD => self.begin_tls(&tls),
+                    _ => ConnectionFate::Again,
+                }
             }
             Received::Nothing => ConnectionFate::Wait,
             Received::Progress => ConnectionFate::Again,

@@ -27,11 +27,9 @@ use super::auth::AdminAuth;
 use super::http::{HttpStatus, Response};
 use super::routes;
 use super::state::AdminState;
-use crate::config::tls::verify;
 use crate::limits::{ADMIN_CONNECTION_COUNT_MAX, ADMIN_PAIR_CONNECTION_COUNT_MAX};
 use crate::net::stream::Stream;
 use crate::net::tls::ServerTls;
-use crate::time::FIRST_UPTIME_S;
 use connection::{AdminConnection, Answer, ConnectionFate};
 use connection_table::ConnectionTable;
 use report_thread::{Job, QueueFull, ReportQueue};
@@ -61,7 +59,7 @@ impl ListenerThreads {
         listener: Socket,
         state: Arc<AdminState>,
         auth: AdminAuth,
-        tls: Option<Arc<ServerTls>>,
+        tls: Arc<ServerTls>,
     ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let registry = poll.registry();
@@ -122,7 +120,7 @@ struct IoThread {
     listener: Socket,
     state: Arc<AdminState>,
     auth: AdminAuth,
-    tls: Option<Arc<ServerTls>>,
+    tls: Arc<ServerTls>,
     connections: ConnectionTable,
     /// Tokens are not reused, so a late response cannot reach another connection than the one that asked for it.
     last_token: Token,
@@ -188,16 +186,7 @@ impl IoThread {
         }
         // Fails only for unix sockets, which do not need it.
         let _ = socket.set_tcp_nodelay(true);
-        let mut stream = Stream::plain(socket.into());
-        if let Some(tls) = &self.tls {
-            match tls.begin(verify::NONE, FIRST_UPTIME_S) {
-                Ok(tls) => stream = stream.secure(tls),
-                Err(error) => {
-                    log::error!("admin connection closed: cannot start TLS: {error}");
-                    return;
-                }
-            }
-        }
+        let stream = Stream::plain(socket.into());
         let token = Token(self.last_token.0.wrapping_add(1));
         self.last_token = token;
         let descriptor = stream.descriptor();
@@ -207,7 +196,16 @@ impl IoThread {
             .register(&mut SourceFd(&descriptor), token, interest)
             .is_ok()
         {
-            let connection = AdminConnection::new(stream, client, now);
+            let mut connection = AdminConnection::new(stream, client, now);
+            // A unix socket needs no TLS, because it is reachable only from this host.
+            if client.is_some() {
+                let tls = Arc::clone(&self.tls);
+                if !self.state.shared.settings.at_startup().admin_tls {
+                    connection.offer_tls(tls);
+                } else if connection.begin_tls(&tls) == ConnectionFate::Close {
+                    return;
+                }
+            }
             self.connections.insert(token, connection);
         }
     }
@@ -217,8 +215,11 @@ impl IoThread {
         let mut work = Work::Done;
         self.connections.open.retain(|token, connection| {
             let client = connection.client;
+            let is_exposed = connection.is_exposed();
             let fate = connection.serve(now, &|request, head| {
-                if let Some(response) = routes::answer_at_once(&self.state, &self.auth, request) {
+                if let Some(response) =
+                    routes::answer_at_once(&self.state, &self.auth, request, is_exposed)
+                {
                     return Answer::Now(response);
                 }
                 let job = Job {

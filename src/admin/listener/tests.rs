@@ -45,7 +45,8 @@ impl Listener {
         let address = socket.local_addr().unwrap().as_socket().unwrap();
         let auth = AdminAuth::new(&AdminListen::parse("127.0.0.1").unwrap(), None).unwrap();
         Self {
-            _threads: ListenerThreads::spawn(socket, Arc::clone(&state), auth, None).unwrap(),
+            _threads: ListenerThreads::spawn(socket, Arc::clone(&state), auth, Arc::default())
+                .unwrap(),
             state,
             address,
             stuck,

@@ -17,7 +17,7 @@ const WAIT_COUNT_MAX: usize = 3;
 
 /// The file metadata that is compared to detect a change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Stamp {
+struct Stamp {
     inode: u64,
     size: u64,
     modified: SystemTime,
@@ -25,7 +25,7 @@ pub struct Stamp {
 
 impl Stamp {
     /// Returns `None` if the file is missing.
-    pub fn of(path: &Path) -> Option<Self> {
+    fn of(path: &Path) -> Option<Self> {
         let metadata = path.metadata().ok()?;
         Some(Self {
             inode: metadata.ino(),
@@ -101,6 +101,18 @@ impl FileWatch {
     /// Makes the next poll read the files even if they have not changed.
     pub fn forget(&mut self) {
         self.is_delivered = false;
+    }
+
+    /// Stops treating it as a change that a file is missing now.
+    pub fn accept_missing(&mut self) {
+        let current = self.current_stamps();
+        for (stamp, current) in self.stamps.iter_mut().zip(current) {
+            *stamp = current.and(*stamp);
+        }
+    }
+
+    pub fn paths(&self) -> &[PathBuf] {
+        &self.paths
     }
 
     fn current_stamps(&self) -> Vec<Option<Stamp>> {

@@ -3,7 +3,7 @@
 use super::Setting;
 
 /// The nodes of a pair cannot replicate while they differ in one of these settings.
-const PEER_SETTINGS: [&str; 4] = ["auth-file", "enable-sasl", "enable-ssl", "pair"];
+const PEER_SETTINGS: [&str; 3] = ["auth-file", "enable-sasl", "pair"];
 
 /// These determine how items are laid out in memory, so a warm restart cannot change them.
 const LAYOUT_SETTINGS: [&str; 5] = [

@@ -115,7 +115,7 @@ mod memory;
 mod network;
 mod process;
 pub(crate) mod silence;
-mod tls;
+pub(crate) mod tls;
 
 use super::Config;
 use super::value::Result;
@@ -218,6 +218,8 @@ impl Setting {
     pub fn environment(&self) -> String {
         match self.kind {
             SettingKind::Environment(name) => name.to_owned(),
+            // `LARDER_TLS` belongs to the client.
+            _ if self.name == "tls" => variable_of("tls-mode"),
             _ => variable_of(self.name),
         }
     }

@@ -92,7 +92,7 @@ pub(super) const COMMANDS: &[Setting] = &[
         short: Some('Y'),
         help: "Require authentication. FILE is the users file, with one NAME:PASSWORD per line. A password can be a \
                hash from --hash-password. Clients authenticate over the text protocol, and with -S also over the \
-               binary protocol. ACLs go into the same file, as larder-users(5) describes. Read again on SIGHUP.",
+               binary protocol. ACLs go into the same file, as larder-users(5) describes. Read again when it changes, and on SIGHUP.",
         stat: stat_or("auth_enabled_ascii", "no"),
         ..text!("FILE", auth_file)
     },
@@ -109,7 +109,7 @@ pub(super) const COMMANDS: &[Setting] = &[
         name: "sasl-users",
         kind: SettingKind::Environment("MEMCACHED_SASL_PWDB"),
         help: "Users file for -S if -Y is not given, with one NAME:PASSWORD per line. Trailing empty fields, as in \
-               `NAME:PASSWORD:::::::`, are ignored. Read again on SIGHUP.",
+               `NAME:PASSWORD:::::::`, are ignored. Read again when it changes, and on SIGHUP.",
         ..text!("FILE", sasl_users)
     },
 ];
@@ -129,13 +129,13 @@ pub(super) const ADMIN: &[Setting] = &[
         name: "admin-token-file",
         help: "File whose first line is the access token of the admin listener, at least 16 characters long. Programs \
                send the token as `Authorization: Bearer TOKEN`. In a browser, enter it as the password. /healthz and \
-               /readyz need no token. Read again on SIGHUP.",
+               /readyz need no token. Read again when it changes, and on SIGHUP.",
         ..text!("FILE", admin_token_file)
     },
     Setting {
         name: "admin-tls",
-        help: "Enable TLS on the admin listener, with the certificate and key of --ssl-chain-cert and --ssl-key. Does \
-               not need -Z. Both files are read again on SIGHUP.",
+        help: "Accept only TLS on the admin listener, also for health checks. It uses --ssl-chain-cert and --ssl-key, \
+               and does not need --tls. With --tls, the listener accepts TLS even without this option.",
         ..switch!(admin_tls)
     },
     Setting {

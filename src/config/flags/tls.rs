@@ -1,31 +1,51 @@
 //! Settings of TLS.
 
 use super::{ROW, Setting, SettingKind, stat, stat_as, stat_or};
-use crate::config::tls::{TlsVersion, verify};
+use crate::config::tls::{TlsMode, TlsVersion, verify};
 use crate::config::value::{self, expected, integer};
 
-pub(super) const ROWS: &[Setting] = &[
+/// A reload applies these together, see `daemon/reload/tls.rs`.
+pub(crate) const ROWS: &[Setting] = &[
     Setting {
         name: "enable-ssl",
+        reload: true,
         short: Some('Z'),
-        help: "Enable TLS 1.2 and 1.3 on all TCP addresses. A prefix in -l overrides this for one address: `notls:` \
-               disables TLS, `btls:` uses TLS without client certificates, and `mtls:` requires client certificates \
-               (mutual TLS). Unix sockets and UDP are not encrypted.",
+        help: "The same as `--tls required`.",
+        apply: |config, value| {
+            if value::parse_bool(value)? {
+                config.tls.mode = TlsMode::Required;
+            } else if config.tls.is_required() {
+                config.tls.mode = TlsMode::Off;
+            }
+            Ok(())
+        },
+        show: |config| value::format_bool(config.tls.is_required()),
+        copy: copy!(tls.mode),
         stat: stat("ssl_enabled"),
-        ..switch!(tls.enabled)
+        ..ROW
+    },
+    Setting {
+        name: "tls",
+        reload: true,
+        help: "Whether clients use TLS 1.2 or 1.3 on the TCP addresses. `preferred` serves clients with and without \
+               TLS on the same port, for the time in which they move. A reload to `required` closes the connections \
+               without TLS. A prefix in -l overrides the mode for one address: `notls:` disables TLS, `btls:` requires \
+               TLS without client certificates, and `mtls:` requires client certificates (mutual TLS). Unix sockets \
+               and UDP are not encrypted.",
+        ..choice!("MODE", tls.mode, TlsMode)
     },
     Setting {
         name: "ssl-chain-cert",
+        reload: true,
         extended: Some("ssl_chain_cert"),
         help: "PEM file with the server certificate, followed by the intermediate certificates. SIGHUP and the \
-               command `refresh_certs` read the file again, without affecting open connections. A renewed \
-               certificate is also loaded automatically in the last tenth of the old one's lifetime, but at most 30 \
-               days before it expires. In a chain, the certificate that expires first decides.",
+               command `refresh_certs` read the file again, without affecting open connections.",
         stat: stat_or("ssl_chain_cert", "NULL"),
         ..text!("FILE", tls.chain_cert)
     },
     Setting {
         name: "ssl-key",
+        reload: true,
         extended: Some("ssl_key"),
         help: "PEM file with the private key, if it is not in the certificate file. Only the \
                daemon should have read access.",
@@ -34,18 +54,19 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-auto-reload",
+        reload: true,
         help: "Load the files of --ssl-chain-cert, --ssl-key and --ssl-ca-cert within seconds of any change, if the \
-               key matches and the certificate is within its dates. Set this if a program such as cert-manager renews \
-               them. Without it, changed files wait for a reload, unless the certificate is about to expire or \
-               --replication-ca no longer verifies it.",
-        ..switch!(tls.auto_reload)
+               key matches and the certificate is within its dates. With `no`, changed files wait for a \
+               reload, even if the certificate in use expires.",
+        ..toggle!(tls.auto_reload)
     },
     Setting {
         name: "ssl-verify-mode",
+        reload: true,
         extended: Some("ssl_verify_mode"),
         help: "Whether clients need a certificate (mutual TLS). Mode 0 does not request a certificate. Mode 1 requests \
-               one and rejects an invalid one. Modes 2 and 3 require a valid certificate, and need --ssl-ca-cert. \
-               Without that option, mode 1 has no effect.",
+               one and rejects an invalid one. Modes 2 and 3 require a valid certificate, and need `--tls required` and \
+               --ssl-ca-cert. Without that file, mode 1 has no effect.",
         ..integer!("MODE", tls.verify_mode, verify::NONE..=verify::ONCE)
     },
     Setting {
@@ -65,6 +86,7 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-ciphers",
+        reload: true,
         extended: Some("ssl_ciphers"),
         help: "Cipher suites for TLS 1.2, by their OpenSSL names and separated by colons. larderd supports \
                ECDHE-ECDSA-AES256-GCM-SHA384, ECDHE-ECDSA-AES128-GCM-SHA256, ECDHE-ECDSA-CHACHA20-POLY1305, and the \
@@ -76,6 +98,7 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-ca-cert",
+        reload: true,
         extended: Some("ssl_ca_cert"),
         help: "PEM file with the CA certificates that verify client certificates. The file is reloaded together with \
                the server certificate.",
@@ -84,6 +107,7 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-session-cache",
+        reload: true,
         extended: Some("ssl_session_cache"),
         help: "Allow clients to resume TLS sessions, which makes handshakes faster. Without this option, larderd does \
                a full handshake for every connection. memcached, by contrast, always accepts session tickets.",
@@ -91,6 +115,7 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-min-version",
+        reload: true,
         extended: Some("ssl_min_version"),
         kind: SettingKind::Value("VERSION"),
         help: "Minimum TLS version: 2 is TLS 1.2, and 3 is TLS 1.3. In memcached, 0 and 1 select TLS 1.0 and 1.1. \
@@ -104,6 +129,7 @@ pub(super) const ROWS: &[Setting] = &[
             Ok(())
         },
         show: |config| config.tls.min_version.number().to_string(),
+        copy: copy!(tls.min_version, tls.min_version_raised),
         stat: stat_as("ssl_min_version", |config| {
             config.tls.min_version.name().to_owned()
         }),

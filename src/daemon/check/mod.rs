@@ -25,7 +25,6 @@ use crate::config::admin::AdminListen;
 use crate::config::loaded::{LoadedConfig, SettingSource};
 use crate::config::{Config, flags};
 use crate::net::fd_store::Endpoint;
-use crate::net::tls::ServerTls;
 use crate::server::{self, Server};
 use crate::session::Authenticator;
 use paths::DaemonUser;
@@ -51,7 +50,6 @@ pub(super) fn run(
         report.caveat("--replication-user", warning);
     }
     report.require(admin::check(config));
-    report.require(ServerTls::load_for_admin(config));
     if config.drop_privileges {
         report.require(seccomp::check().map_err(|error| format!("-o drop_privileges: {error}")));
     }

@@ -11,7 +11,6 @@ use super::report::CheckReport;
 use crate::admin;
 use crate::config::Config;
 use crate::config::admin::AdminListen;
-use crate::net::tls::ServerTls;
 use crate::server::{InputFiles, Server};
 use crate::util::atomic_file::directory;
 
@@ -66,9 +65,6 @@ pub(in crate::daemon) fn check_new_files(
     ) {
         report.require(admin::check_token(new));
     }
-    if must_check(&admin_tls_files, was_root) && report.errors.is_empty() {
-        report.require(ServerTls::load_for_admin(new));
-    }
     missing.dedup();
     report.errors.append(&mut missing);
     check_new_outputs(running, new, was_root, keeps_user, &mut report);
@@ -78,16 +74,6 @@ pub(in crate::daemon) fn check_new_files(
 fn is_credential(path: &Path) -> bool {
     let own = std::env::var_os("CREDENTIALS_DIRECTORY");
     path.starts_with(CREDENTIALS_DIRECTORY) || own.is_some_and(|own| path.starts_with(own))
-}
-
-fn admin_tls_files(config: &Config) -> Vec<&Path> {
-    let files = [&config.tls.chain_cert, &config.tls.key]
-        .into_iter()
-        .flatten();
-    files
-        .filter(|_| config.admin_tls)
-        .map(PathBuf::as_path)
-        .collect()
 }
 
 /// Checks the files that the daemon creates. With other rights than this process has, only a missing directory is sure

@@ -1,32 +1,26 @@
 //! The server's certificates, and the rustls configurations that are built from them.
 //!
-//! [`ServerTls`] holds one configuration per client certificate mode. `ServerTls::refresh` replaces all of them
-//! atomically; open connections keep their old one.
+//! [`Material`] is what one version of the files yields. [`ServerTls`](super::ServerTls) holds the one in use.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use arc_swap::ArcSwap;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, Der, PrivateKeyDer, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, Der, PrivateKeyDer, TrustAnchor};
 use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{RootCertStore, ServerConfig, ServerConnection, SupportedProtocolVersion};
 use zeroize::Zeroizing;
 
-use super::TlsStream;
 use crate::config::Config;
-use crate::config::tls::{TlsConfig, TlsVersion, verify};
+use crate::config::tls::{TlsVersion, verify};
 use crate::limits::{CERTIFICATE_FILE_SIZE_MAX, TLS_SESSION_COUNT_MAX};
-use crate::net::chain::Chain;
+use crate::net::chain::{Chain, now_unix_s};
 use crate::net::trusted_certificates::{Certificates, TrustedClients, explain_skipped};
-use crate::net::x509::{Certificate, Validity};
-use crate::time::FIRST_UPTIME_S;
+use crate::net::x509::Certificate;
 use crate::util::atomic_file;
 use crate::util::text_file;
 
@@ -87,158 +81,93 @@ const GROUPS: [(&str, &str); 20] = [
 /// A configuration error, as text for the operator.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct TlsError(String);
+pub struct TlsError(pub(super) String);
 
-/// The TLS configuration of the server. Can be refreshed at run time.
-pub struct ServerTls {
-    settings: TlsConfig,
-    /// The client certificate modes (`ssl_verify_mode`) that the listeners use.
-    modes: BTreeSet<u8>,
-    material: ArcSwap<Material>,
-    refreshed_s: AtomicU32,
-    refresh_failures: AtomicU64,
+/// The settings from which [`Material`] is built.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct CertificateSettings {
+    chain_cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    ca_cert: Option<PathBuf>,
+    min_version: TlsVersion,
+    ciphers: Option<String>,
+    session_cache: bool,
 }
 
-/// The configurations built from one version of the certificate files.
-struct Material {
-    /// By client certificate mode.
-    configs: BTreeMap<u8, Arc<ServerConfig>>,
-    contents: Arc<CertificateFiles>,
-}
-
-/// What the certificate files contained. The key follows from the chain.
-#[derive(Debug, PartialEq)]
-pub(crate) struct CertificateFiles {
-    pub(crate) chain: Chain,
-    authorities: Option<Certificates>,
-}
-
-/// Certificates that have been read, but are not in use yet.
-pub(crate) struct PendingRefresh<'a> {
-    all: &'a [Arc<ServerTls>],
-    loaded: Vec<Material>,
-}
-
-impl PendingRefresh<'_> {
-    /// See [`ServerTls::contents`].
-    pub(crate) fn contents(&self) -> &CertificateFiles {
-        &self.loaded[0].contents
-    }
-
-    pub(crate) fn apply(self, now_s: u32) {
-        for (one, material) in self.all.iter().zip(self.loaded) {
-            one.material.store(Arc::new(material));
-            one.refreshed_s.store(now_s, Ordering::Relaxed);
-        }
-    }
-}
-
-impl ServerTls {
-    /// Reads certificate and key. `None` if TLS is off.
-    pub(crate) fn load(config: &Config, now_s: u32) -> Result<Option<Self>, TlsError> {
-        if !config.tls.enabled {
-            return Ok(None);
-        }
-        let listens = config.tcp_listen().into_iter();
-        let modes: Vec<u8> = listens
-            .filter_map(|listen| config.tls_of(&listen))
-            .collect();
-        Self::of(config.tls.clone(), &modes, now_s).map(Some)
-    }
-
-    /// [`Self::for_admin`], or `None` without `--admin-tls`.
-    pub(crate) fn load_for_admin(config: &Config) -> Result<Option<Self>, TlsError> {
-        let tls = config.admin_tls.then(|| Self::for_admin(config));
-        tls.transpose()
-    }
-
-    /// Reads certificate and key for the admin listener, which requests no client certificates.
-    pub fn for_admin(config: &Config) -> Result<Self, TlsError> {
-        let mut settings = config.tls.clone();
-        settings.ca_cert = None;
-        Self::of(settings, &[verify::NONE], FIRST_UPTIME_S)
-    }
-
-    /// Reads certificate and key for listeners with these client certificate modes.
-    pub(crate) fn of(settings: TlsConfig, wanted: &[u8], now_s: u32) -> Result<Self, TlsError> {
-        let modes = wanted.iter().copied().map(distinct_mode).collect();
-        let material = log_warnings(|warnings| Material::load(&settings, &modes, warnings))?;
-        Ok(Self {
-            settings,
-            modes,
-            material: ArcSwap::from_pointee(material),
-            refreshed_s: AtomicU32::new(now_s),
-            refresh_failures: AtomicU64::new(0),
+impl CertificateSettings {
+    /// `None` if no listener needs a certificate.
+    pub(crate) fn of(config: &Config) -> Option<Self> {
+        let tls = &config.tls;
+        (tls.is_enabled() || config.admin_tls).then(|| Self {
+            chain_cert: tls.chain_cert.clone(),
+            key: tls.key.clone(),
+            // The admin listener requests no client certificates.
+            ca_cert: tls.ca_cert.clone().filter(|_| tls.is_enabled()),
+            min_version: tls.min_version,
+            ciphers: tls.ciphers.clone(),
+            session_cache: tls.session_cache,
         })
     }
 
-    /// Reloads the files of all these configurations. If any of them fails, all keep their old certificates.
-    pub(crate) fn refresh(all: &[Arc<Self>], now_s: u32) -> Result<(), TlsError> {
-        match log_warnings(|warnings| Self::prepare_refresh(all, warnings)) {
-            Ok(refresh) => {
-                refresh.apply(now_s);
-                log::info!("certificates refreshed");
-                Ok(())
-            }
-            Err(error) => {
-                for one in all {
-                    one.refresh_failures.fetch_add(1, Ordering::Relaxed);
-                }
-                log::error!("certificates not refreshed, keeping the old ones: {error}");
-                Err(error)
-            }
-        }
-    }
-
-    /// Reads the files of one or more configurations, without changing, counting or logging anything.
-    pub(crate) fn prepare_refresh<'a>(
-        all: &'a [Arc<Self>],
-        warnings: &mut Vec<String>,
-    ) -> Result<PendingRefresh<'a>, TlsError> {
-        let load = |one: &Arc<Self>| Material::load(&one.settings, &one.modes, warnings);
-        let loaded = all.iter().map(load).collect::<Result<_, _>>()?;
-        Ok(PendingRefresh { all, loaded })
-    }
-
-    /// Starts TLS on a new connection of a listener with this client certificate mode.
-    pub(crate) fn begin(&self, mode: u8, now_s: u32) -> Result<TlsStream, TlsError> {
-        let material = self.material.load();
-        let config = material.configs.get(&distinct_mode(mode));
-        let config = config.ok_or_else(|| TlsError(format!("no listener has mode {mode}")))?;
-        let connection =
-            ServerConnection::new(Arc::clone(config)).map_err(|error| fail("TLS", error))?;
-        Ok(TlsStream::new(connection, now_s))
-    }
-
-    /// Time at which the certificates were last read, in seconds of uptime.
-    pub(crate) fn refreshed_s(&self) -> u32 {
-        self.refreshed_s.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn refresh_failures(&self) -> u64 {
-        self.refresh_failures.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn validity(&self) -> Validity {
-        self.material.load().contents.chain.validity()
-    }
-
-    pub(crate) fn contents(&self) -> Arc<CertificateFiles> {
-        Arc::clone(&self.material.load().contents)
+    pub(crate) fn paths(&self) -> Vec<PathBuf> {
+        let paths = [&self.chain_cert, &self.key, &self.ca_cert];
+        paths.into_iter().flatten().cloned().collect()
     }
 }
 
-/// Maps `verify::ONCE` to `verify::REQUIRE`, because these two client certificate modes share a rustls configuration.
-fn distinct_mode(mode: u8) -> u8 {
-    mode.min(verify::REQUIRE)
+/// The configurations built from one version of the certificate files.
+pub(crate) struct Material {
+    pub(crate) settings: CertificateSettings,
+    /// Indexed by client certificate mode.
+    configs: Vec<Arc<ServerConfig>>,
+    /// The key follows from the chain.
+    pub(super) chain: Chain,
+    authorities: Option<Certificates>,
 }
 
 impl Material {
-    fn load(
-        settings: &TlsConfig,
-        modes: &BTreeSet<u8>,
+    /// Reads the files that these settings need, if any.
+    pub(crate) fn of(config: &Config) -> Result<Option<Self>, TlsError> {
+        CertificateSettings::of(config)
+            .as_ref()
+            .map(Self::load)
+            .transpose()
+    }
+
+    /// Logs the warnings even if it fails, because they may explain the error.
+    pub(crate) fn load(settings: &CertificateSettings) -> Result<Self, TlsError> {
+        let mut warnings = Vec::new();
+        let result = Self::read(settings, &mut warnings);
+        for warning in warnings {
+            log::warn!("{warning}");
+        }
+        result
+    }
+
+    /// Starts a connection with this client certificate mode.
+    pub(super) fn accept(&self, mode: u8) -> Result<ServerConnection, TlsError> {
+        // `verify::ONCE` shares the configuration of `verify::REQUIRE`.
+        let config = &self.configs[usize::from(mode.min(verify::REQUIRE))];
+        ServerConnection::new(Arc::clone(config)).map_err(|error| fail("TLS", error))
+    }
+
+    /// Reads the files again, for a change that no operator has announced. Returns `None` if they hold the same
+    /// certificates. Refuses a chain that clients would reject.
+    pub(crate) fn read_replacement(
+        &self,
         warnings: &mut Vec<String>,
-    ) -> Result<Self, TlsError> {
+    ) -> Result<Option<Self>, TlsError> {
+        let new = Self::read(&self.settings, warnings)?;
+        if new.chain == self.chain {
+            return Ok((new.authorities != self.authorities).then_some(new));
+        }
+        new.chain
+            .check_replaces(&self.chain, now_unix_s())
+            .map_err(|cause| fail("-o ssl_chain_cert", cause))?;
+        Ok(Some(new))
+    }
+
+    fn read(settings: &CertificateSettings, warnings: &mut Vec<String>) -> Result<Self, TlsError> {
         let missing = || TlsError("TLS needs -o ssl_chain_cert".to_owned());
         let chain_path = settings.chain_cert.as_ref().ok_or_else(missing)?;
         let chain = certificates(chain_path, "-o ssl_chain_cert", warnings)?;
@@ -254,15 +183,15 @@ impl Material {
             let key = key_path.display();
             format!("-o ssl_chain_cert={chain},ssl_key={key}")
         };
-        let now_unix_s = i64::try_from(UnixTime::now().as_secs()).unwrap_or(i64::MAX);
+        let now_unix_s = now_unix_s();
         let (certified, chain) =
             certify(chain, key, &provider, now_unix_s).map_err(|error| fail(&files(), error))?;
         let resolver = Arc::new(SingleCertAndKey::from(certified));
-        let mut configs = BTreeMap::new();
-        for &mode in modes {
+        let mut configs = Vec::new();
+        for mode in verify::NONE..=verify::REQUIRE {
             let config = config(settings, &provider, mode, authorities.clone())?
                 .with_cert_resolver(resolver.clone());
-            configs.insert(mode, Arc::new(with_sessions(config, settings)));
+            configs.push(Arc::new(with_sessions(config, settings)));
         }
         let file = chain_path.display();
         if chain.validity().not_after_unix_s < now_unix_s {
@@ -272,20 +201,13 @@ impl Material {
                 "an intermediate certificate has expired; replace it, or remove it if clients do not need it  file={file}"
             ));
         }
-        let authorities = authorities.map(|(_, certificates)| certificates);
-        let contents = Arc::new(CertificateFiles { chain, authorities });
-        Ok(Self { configs, contents })
+        Ok(Self {
+            settings: settings.clone(),
+            configs,
+            chain,
+            authorities: authorities.map(|(_, certificates)| certificates),
+        })
     }
-}
-
-/// Logs the warnings of `load` even if it fails, because they may explain the error.
-fn log_warnings<T>(load: impl FnOnce(&mut Vec<String>) -> T) -> T {
-    let mut warnings = Vec::new();
-    let result = load(&mut warnings);
-    for warning in warnings {
-        log::warn!("{warning}");
-    }
-    result
 }
 
 fn fail_pem(what: &str, error: &pem::Error) -> TlsError {
@@ -383,7 +305,10 @@ fn authorities(path: &Path, warnings: &mut Vec<String>) -> Result<Authorities, T
 }
 
 /// The algorithms of `ring`, with the cipher suites that the settings allow.
-fn provider(settings: &TlsConfig, warnings: &mut Vec<String>) -> Result<CryptoProvider, TlsError> {
+fn provider(
+    settings: &CertificateSettings,
+    warnings: &mut Vec<String>,
+) -> Result<CryptoProvider, TlsError> {
     let mut provider = rustls::crypto::ring::default_provider();
     if let Some(list) = &settings.ciphers {
         let chosen = suites(list, warnings)?;
@@ -447,7 +372,7 @@ fn suites_of(word: &str) -> Vec<&'static str> {
 type NeedsCertificate = rustls::ConfigBuilder<ServerConfig, rustls::server::WantsServerCert>;
 
 fn config(
-    settings: &TlsConfig,
+    settings: &CertificateSettings,
     provider: &Arc<CryptoProvider>,
     mode: u8,
     authorities: Option<Authorities>,
@@ -492,7 +417,7 @@ fn unknown_authority() -> RootCertStore {
 
 /// Each configuration has its own session cache: a session is never resumed with another client certificate mode or
 /// after the authorities have changed.
-fn with_sessions(mut config: ServerConfig, settings: &TlsConfig) -> ServerConfig {
+fn with_sessions(mut config: ServerConfig, settings: &CertificateSettings) -> ServerConfig {
     if settings.session_cache {
         config.session_storage = ServerSessionMemoryCache::new(TLS_SESSION_COUNT_MAX);
     } else {

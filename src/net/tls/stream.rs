@@ -1,5 +1,6 @@
 //! The encrypted stream of one connection.
 
+use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::os::fd::BorrowedFd;
 
@@ -76,6 +77,8 @@ pub(crate) struct TlsStream {
     connection: ServerConnection,
     /// Start of the handshake, in seconds of uptime.
     since_s: u32,
+    /// Input that was read before the connection was known to use TLS.
+    early_input: VecDeque<u8>,
     /// The first byte received.
     first: Option<u8>,
     records: RecordCursor,
@@ -85,11 +88,12 @@ pub(crate) struct TlsStream {
 }
 
 impl TlsStream {
-    pub(super) fn new(mut connection: ServerConnection, now_s: u32) -> Self {
+    pub(super) fn new(mut connection: ServerConnection, received: Vec<u8>, now_s: u32) -> Self {
         connection.set_buffer_limit(Some(SECURED_OUTPUT_SIZE_MAX));
         Self {
             connection,
             since_s: now_s,
+            early_input: received.into(),
             first: None,
             records: RecordCursor::default(),
             ended: None,
@@ -117,6 +121,10 @@ impl TlsStream {
         self.connection.handshake_kind() != Some(HandshakeKind::Resumed)
     }
 
+    pub(crate) fn has_certificate(&self) -> bool {
+        self.connection.peer_certificates().is_some()
+    }
+
     /// Subject of the client's certificate, if it sent one. It has been verified.
     pub(crate) fn certificate(&self) -> Option<CertificateSubject> {
         let first = self.connection.peer_certificates()?.first()?;
@@ -141,6 +149,7 @@ impl TlsStream {
             }
             let mut pipe = Pipe::new(socket);
             pipe.records = self.records;
+            pipe.early_input = Some(&mut self.early_input).filter(|input| !input.is_empty());
             match self.connection.read_tls(&mut pipe) {
                 Ok(0) => self.ended = Some(Received::End),
                 Ok(_) => drained = pipe.short,
@@ -291,6 +300,8 @@ fn bytes_or(count: usize, more: bool, other: Received) -> Received {
 /// Adapts a socket to the `Read` and `Write` traits that rustls needs.
 struct Pipe<'a> {
     socket: BorrowedFd<'a>,
+    /// Is read instead of the socket.
+    early_input: Option<&'a mut VecDeque<u8>>,
     /// The last read has emptied the socket.
     short: bool,
     first: Option<u8>,
@@ -301,6 +312,7 @@ impl<'a> Pipe<'a> {
     fn new(socket: BorrowedFd<'a>) -> Self {
         Self {
             socket,
+            early_input: None,
             short: false,
             first: None,
             records: RecordCursor::default(),
@@ -310,8 +322,15 @@ impl<'a> Pipe<'a> {
 
 impl Read for Pipe<'_> {
     fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let count = receive(self.socket, room)?;
-        self.short = count < room.len();
+        let count = if let Some(input) = &mut self.early_input {
+            let count = input.read(room)?;
+            input.shrink_to_fit();
+            count
+        } else {
+            let count = receive(self.socket, room)?;
+            self.short = count < room.len();
+            count
+        };
         self.records.advance(&room[..count]);
         self.first = self.first.or(room[..count].first().copied());
         Ok(count)

@@ -236,7 +236,12 @@ impl Acceptor {
 
     fn reject(&self, client: &NewClient<'_>) {
         self.server.connection_limit.reject();
-        if client.listener.info.tls.is_some() {
+        if self
+            .server
+            .tls_of(&client.listener.info)
+            .offered()
+            .is_some()
+        {
             // A TLS client cannot read a plaintext error, and a handshake would need a free connection slot.
             return;
         }

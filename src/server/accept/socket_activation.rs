@@ -90,12 +90,11 @@ fn add(
     let bound_address = match bound.as_socket() {
         Some(address) if is_stream => {
             configure_tcp(&socket, config)?;
-            tls = config.tls_of(&Listen::default());
             let mut entries = entries.iter_mut();
             if let Some(entry) = entries.find(|entry| entry.addresses.contains(&address)) {
                 entry.served = true;
                 protocol = entry.listen.protocol;
-                tls = config.tls_of(&entry.listen);
+                tls = entry.listen.tls;
             }
             BoundAddress::Tcp(address)
         }
@@ -148,8 +147,14 @@ fn open_addresses(config: &Config, sockets: &Sockets) -> Option<String> {
     if config.users_file().is_some() {
         return None;
     }
-    let is_open =
-        |listener: &&Listener| listener.info.tls.is_none_or(|mode| mode < verify::REQUIRE);
+    let is_open = |listener: &&Listener| {
+        config
+            .tls
+            .policy()
+            .of_listener(listener.info.tls)
+            .required()
+            < Some(verify::REQUIRE)
+    };
     let streams = sockets.listeners.iter().filter(is_open);
     let streams = streams.filter_map(|listener| match listener.info.bound_address {
         BoundAddress::Tcp(address) => Some(address),
@@ -170,7 +175,7 @@ mod tests {
 
     use super::*;
     use crate::config::BindingProtocol;
-    use crate::config::tls::{ListenTls, TlsConfig};
+    use crate::config::tls::ListenTls;
     use crate::session::Dialect;
 
     fn named(name: &str, socket: impl Into<Socket>) -> StoredSocket {
@@ -202,10 +207,6 @@ mod tests {
                 ..Listen::host("127.0.0.1")
             }],
             protocol: BindingProtocol::Ascii,
-            tls: TlsConfig {
-                enabled: true,
-                ..TlsConfig::default()
-            },
             ..Config::default()
         };
         let sockets = into_listeners(&config, vec![given, other]).unwrap();
@@ -217,8 +218,8 @@ mod tests {
         assert_eq!(
             seen,
             [
-                (Dialect::Binary, Some(verify::REQUIRE)),
-                (Dialect::Text, Some(verify::NONE))
+                (Dialect::Binary, Some(ListenTls::Mutual)),
+                (Dialect::Text, None)
             ]
         );
     }
@@ -240,7 +241,7 @@ mod tests {
 
     #[test]
     fn public_addresses_are_open_without_login_or_client_certificate() {
-        let at = |address: &str, tls: Option<u8>| Listener {
+        let at = |address: &str, tls: Option<ListenTls>| Listener {
             socket: TcpListener::bind("127.0.0.1:0").unwrap().into(),
             info: ListenerInfo::new(
                 BoundAddress::Tcp(address.parse().unwrap()),
@@ -253,8 +254,8 @@ mod tests {
                 at("127.0.0.3:1", None),
                 at("[::ffff:127.0.0.1]:1", None),
                 at("192.0.2.1:1", None),
-                at("[::]:1", Some(verify::REQUEST)),
-                at("0.0.0.0:2", Some(verify::REQUIRE)),
+                at("[::]:1", Some(ListenTls::Basic)),
+                at("0.0.0.0:2", Some(ListenTls::Mutual)),
             ],
             unix_file: None,
         };

@@ -25,7 +25,8 @@ impl Acceptor {
         loop {
             let mut clients = Vec::new();
             // A client sends no request before its TLS handshake.
-            for listener in self.listeners.iter().filter(|it| it.info.tls.is_none()) {
+            let admits_plain = |it: &&Listener| self.server.tls_of(&it.info).required().is_none();
+            for listener in self.listeners.iter().filter(admits_plain) {
                 clients.extend(self.accept_queued(listener, &mut budget));
             }
             waiting.extend(clients.extract_if(.., |client| client.arrival != Arrival::Closed));

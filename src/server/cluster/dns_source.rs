@@ -41,9 +41,6 @@ pub(super) struct DnsSource {
     /// The file that lists the names to look up (`--cluster-dns-names`).
     names: Option<WatchedFile>,
     config: ClusterConfig,
-    /// Whether this daemon requires TLS. If so, it does not fetch the node lists of other nodes. They presumably
-    /// require TLS too, and would count the plaintext request as a failed handshake.
-    tls: bool,
     /// Error of the last lookup, which is already logged.
     problem: Option<String>,
     next_lookup: Instant,
@@ -75,7 +72,6 @@ impl DnsSource {
             subject,
             names,
             config: cluster.clone(),
-            tls: config.tls.enabled,
             problem: None,
             next_lookup: Instant::now(),
             roster: None,
@@ -101,9 +97,10 @@ impl DnsSource {
     fn look_up(
         &mut self,
         last: Option<&NodeList>,
-        own: &Node,
-        now: Duration,
+        shared: &Shared,
     ) -> Result<(NodeList, Option<String>), String> {
+        let own = shared.endpoint.node();
+        let now = shared.clock.uptime();
         let FoundHosts {
             hosts: mut found,
             ttl_s,
@@ -114,7 +111,8 @@ impl DnsSource {
                 *ip = ip.clone().map(|ip| public_address(ip, own));
             }
         }
-        let others = if self.tls {
+        // This request has no TLS, so the other nodes would refuse it, or report this host as one that still lacks TLS.
+        let others = if shared.settings.effective().tls.is_enabled() {
             Vec::new()
         } else {
             request_lists(addresses(&found, own))
@@ -201,14 +199,13 @@ impl NodeSource for DnsSource {
             Some(Err(error)) => log::error!("cluster: keeping the old names: {error}"),
         }
         if Instant::now() >= self.next_lookup {
-            let problem =
-                match self.look_up(list.last.as_ref(), endpoint.node(), shared.clock.uptime()) {
-                    Ok((new, problem)) => {
-                        list.publish(new, endpoint);
-                        problem
-                    }
-                    Err(error) => Some(format!("no new list: {}: {error}", self.subject)),
-                };
+            let problem = match self.look_up(list.last.as_ref(), shared) {
+                Ok((new, problem)) => {
+                    list.publish(new, endpoint);
+                    problem
+                }
+                Err(error) => Some(format!("no new list: {}: {error}", self.subject)),
+            };
             // Log an error only when it first occurs or changes.
             if problem != self.problem
                 && let Some(problem) = &problem

@@ -68,7 +68,6 @@ pub(super) struct EtcdList {
     interval: Duration,
     next_read: Instant,
     admin: AdminListen,
-    admin_tls: bool,
     /// This node must still add itself to the list.
     must_join: bool,
     /// This node was removed from the list on purpose.
@@ -97,7 +96,6 @@ impl EtcdList {
             interval: Duration::from_millis(cluster.etcd.interval_ms.into()),
             next_read: Instant::now(),
             admin: config.admin.clone(),
-            admin_tls: config.admin_tls,
             must_join: true,
             is_removed: false,
             was_member: list.has_state_of_cluster,
@@ -153,7 +151,7 @@ impl EtcdList {
     ) -> Result<(), EtcdError> {
         let endpoint = &shared.endpoint;
         let joined = match edit {
-            ListEdit::Join(node) => Some(self.lease_running_key(node)?),
+            ListEdit::Join(node) => Some(self.lease_running_key(node, shared)?),
             ListEdit::Follow | ListEdit::Return(_) | ListEdit::Leave(_) | ListEdit::Replace(_) => {
                 None
             }
@@ -168,12 +166,12 @@ impl EtcdList {
                 }
                 Err(EditError::Stale) => {
                     // The client based its change on an outdated list. Serve the current one, so that it can retry.
-                    self.follow_found(&found, list, endpoint)?;
+                    self.follow_found(&found, list, shared)?;
                     return Err(EtcdError::Stale);
                 }
             };
             let Some(new) = new else {
-                return self.follow_found(&found, list, endpoint);
+                return self.follow_found(&found, list, shared);
             };
             if !is_wanted() {
                 return Ok(());
@@ -239,8 +237,9 @@ impl EtcdList {
         &mut self,
         found: &EtcdSnapshot,
         list: &mut ServedList,
-        endpoint: &ConfigEndpoint,
+        shared: &Shared,
     ) -> Result<(), EtcdError> {
+        let endpoint = &shared.endpoint;
         let Some(node_list) = &found.node_list else {
             return Ok(());
         };
@@ -269,7 +268,7 @@ impl EtcdList {
             self.write_load(found, node_list, endpoint.node(), lease);
             return Ok(());
         }
-        let (lease, write) = self.lease_running_key(endpoint.node())?;
+        let (lease, write) = self.lease_running_key(endpoint.node(), shared)?;
         // Mark this node as running only if the list is still unchanged: a change may have removed this node.
         let list = (&*list_key(&self.prefix), found.revision);
         if self.client.commit(list, &[write])? == Transaction::Applied {
@@ -319,10 +318,16 @@ impl EtcdList {
 
     /// Obtains a new etcd lease, since the old one may have expired. Returns the lease, and the put operation for the
     /// key that marks the node as running. The caller must commit that operation.
-    fn lease_running_key(&mut self, node: &Node) -> Result<(i64, Value), EtcdError> {
+    fn lease_running_key(
+        &mut self,
+        node: &Node,
+        shared: &Shared,
+    ) -> Result<(i64, Value), EtcdError> {
         let lease_s = (self.interval * LEASE_INTERVALS).as_secs();
         let lease = self.client.grant(lease_s.max(LEASE_MIN_S))?;
-        let admin_url = self.admin.url(self.admin_tls, node.ip());
+        let config = shared.settings.effective();
+        let has_tls = config.admin_tls || config.tls.is_enabled();
+        let admin_url = self.admin.url(has_tls, node.ip());
         let key = running_key(&self.prefix, node);
         Ok((lease, put(&key, &admin_url.unwrap_or_default(), lease)))
     }

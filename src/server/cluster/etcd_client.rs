@@ -16,12 +16,11 @@ use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use crate::config::cluster::EtcdConfig;
-use crate::net::chain::Chain;
+use crate::net::chain::{Chain, now_unix_s};
 use crate::net::http_client::HttpClient;
 use crate::net::outgoing;
+use crate::server::auth::credential_watch::CredentialWatch;
 use crate::server::auth::credentials::CredentialFiles;
-use crate::server::certificate_renewal::certificate_watch::{CertificateWatch, Found};
-use crate::server::certificate_renewal::{is_due, is_renewed, now_unix_s};
 use crate::start_error::StartError;
 
 /// Timeout for one request to one member.
@@ -105,9 +104,7 @@ pub(super) struct EtcdValue {
 
 pub(super) struct EtcdClient {
     http: HttpClient,
-    /// The client certificate of `http`.
-    chain: Option<Chain>,
-    certificate_watch: CertificateWatch,
+    certificate_watch: CredentialWatch,
     config: EtcdConfig,
     /// The member that answered last.
     current: usize,
@@ -126,11 +123,10 @@ impl EtcdClient {
     pub(super) fn new(config: &EtcdConfig) -> Result<Self, StartError> {
         let files = &config.credentials;
         let paths = [&files.cert_file, &files.key_file, &files.ca_file];
-        let http = http_client(config)?;
+        let paths = paths.into_iter().flatten().cloned().collect();
         let client = Self {
-            chain: own_chain(http.tls()),
-            http,
-            certificate_watch: CertificateWatch::new("cluster-etcd-cert", paths),
+            certificate_watch: CredentialWatch::new("certificates for etcd", paths),
+            http: http_client(config)?,
             config: config.clone(),
             current: 0,
             token: None,
@@ -147,30 +143,25 @@ impl EtcdClient {
         self.token = None;
         self.login_pause = None;
         match http_client(&self.config) {
-            Ok(http) => self.use_http(http),
+            Ok(http) => self.http = http,
             Err(error) => log::error!("cluster: keeping the old certificates for etcd: {error}"),
         }
     }
 
-    fn use_http(&mut self, http: HttpClient) {
-        self.chain = own_chain(http.tls());
-        self.http = http;
-    }
-
-    fn renew_certificate(&mut self) {
-        let Some(current) = self.chain.as_ref().filter(|it| is_due(it, now_unix_s())) else {
-            return self.certificate_watch.pause();
-        };
+    fn follow_certificates(&mut self) {
         let files = credentials(&self.config);
         let load = || {
-            files.tls().map(|tls| match own_chain(&tls) {
-                Some(new) if is_renewed(current, &new, now_unix_s()) => Found::Replacement(tls),
-                _ => Found::Unfit,
-            })
+            let tls = files.tls().map_err(|error| error.to_string())?;
+            if let Some((new, current)) = own_chain(&tls).zip(own_chain(self.http.tls()))
+                && new != current
+            {
+                new.check_replaces(&current, now_unix_s())?;
+            }
+            Ok::<_, String>(tls)
         };
-        if let Some(tls) = self.certificate_watch.poll(load) {
+        if let Some(Ok(tls)) = self.certificate_watch.poll(load) {
             files.check_modes("etcd");
-            self.use_http(HttpClient::new(tls, ANSWER_SIZE_MAX));
+            self.http = HttpClient::new(tls, ANSWER_SIZE_MAX);
         }
     }
 
@@ -240,7 +231,7 @@ impl EtcdClient {
     /// An error reply does not end the search, because that member may be partitioned from the majority. The first
     /// member is retried at the end, in case it failed only because the auth token had expired.
     fn request(&mut self, path: &str, body: &Value) -> Result<Value, EtcdError> {
-        self.renew_certificate();
+        self.follow_certificates();
         let first = self.current;
         let mut errors = Vec::new();
         for _ in 0..=self.config.urls.len() {

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::balance::Assignment;
+use crate::config::tls::ListenTls;
 use crate::diagnosis::metrics::pressure::connections::Host;
 use crate::session::{
     CURSOR_START, Choice, Chosen, ClientReport, CommandName, ConnState, Dialect, Killed, Peer,
@@ -69,15 +70,23 @@ impl BoundAddress {
 pub(crate) struct ListenerInfo {
     pub(crate) bound_address: BoundAddress,
     pub(crate) dialect: Dialect,
-    /// Client certificate mode (`config::tls::verify`). `None` without TLS.
-    pub(crate) tls: Option<u8>,
+    /// `None` if the listener follows the `tls` setting, see `RunningServer::tls_of`.
+    pub(crate) tls: Option<ListenTls>,
     name: Arc<str>,
     /// One more than the uptime in seconds at which a client last sent input, or zero. A port monitor sends none.
     used_s: AtomicU32,
 }
 
 impl ListenerInfo {
-    pub(crate) fn new(bound_address: BoundAddress, dialect: Dialect, tls: Option<u8>) -> Arc<Self> {
+    pub(crate) fn new(
+        bound_address: BoundAddress,
+        dialect: Dialect,
+        prefix: Option<ListenTls>,
+    ) -> Arc<Self> {
+        let tls = match bound_address {
+            BoundAddress::Tcp(_) => prefix,
+            BoundAddress::Udp(_) | BoundAddress::Unix(_) => Some(ListenTls::Off),
+        };
         Arc::new(Self {
             name: bound_address.name(),
             bound_address,

@@ -33,45 +33,47 @@ impl UserDatabase {
             reason: format!("cannot read random bytes from the system: {error}"),
         })?;
         Ok(Self {
-            users: ArcSwap::from_pointee(load(path, format, &key, scram, None)?),
+            users: ArcSwap::new(ReadUsers::of(path, format, &key, scram, None)?.accept()),
             path: path.to_owned(),
             format,
             key,
             scram,
         })
     }
-
-    fn reload(&self) -> Result<(), FileError> {
-        let before = self.users.load();
-        let users = load(
-            &self.path,
-            self.format,
-            &self.key,
-            self.scram,
-            Some(&before),
-        )?;
-        self.users.store(Arc::new(users));
-        Ok(())
-    }
 }
 
-/// Loads the users file. On a reload, `before` is the table that is being replaced.
-fn load(
-    path: &Path,
-    format: UsersFormat,
-    key: &[u8; 32],
-    scram: bool,
-    before: Option<&Users>,
-) -> Result<Users, FileError> {
-    let loaded = users_file::load(path, format, *key, before)?;
-    if let Some(warning) = &loaded.warning {
-        log::warn!("{warning}");
+/// A users file that has been read, and is not in use yet.
+pub(crate) struct ReadUsers {
+    users: Users,
+    warning: Option<String>,
+}
+
+impl ReadUsers {
+    /// On a reload, `before` is the table that is being replaced.
+    fn of(
+        path: &Path,
+        format: UsersFormat,
+        key: &[u8; 32],
+        scram: bool,
+        before: Option<&Users>,
+    ) -> Result<Self, FileError> {
+        let loaded = users_file::load(path, format, *key, before)?;
+        Ok(Self {
+            warning: loaded.warning,
+            users: if scram {
+                loaded.users
+            } else {
+                loaded.users.without_scram()
+            },
+        })
     }
-    Ok(if scram {
-        loaded.users
-    } else {
-        loaded.users.without_scram()
-    })
+
+    fn accept(self) -> Arc<Users> {
+        if let Some(warning) = &self.warning {
+            log::warn!("{warning}");
+        }
+        Arc::new(self.users)
+    }
 }
 
 const fn users_format(config: &Config) -> UsersFormat {
@@ -151,15 +153,32 @@ impl Authenticator {
         self.database.as_ref().map(|database| database.users.load())
     }
 
-    /// Reloads the users file. On error the previous users remain in effect. Each session picks up the change at its
-    /// next request, see `Session::refresh_user`.
-    pub fn reload(&self) -> Result<(), FileError> {
-        if let Some(database) = &self.database {
-            database.reload()?;
+    /// Reads the users file again, without logging or changing anything. `None` if authentication is disabled.
+    pub(crate) fn read(&self) -> Result<Option<ReadUsers>, FileError> {
+        let read = |it: &UserDatabase| {
+            ReadUsers::of(
+                &it.path,
+                it.format,
+                &it.key,
+                it.scram,
+                Some(&it.users.load()),
+            )
+        };
+        self.database.as_ref().map(read).transpose()
+    }
+
+    /// Each session picks up the new users at its next request, see `Session::refresh_user`.
+    pub(crate) fn install(&self, read: Option<ReadUsers>) {
+        if let Some((database, read)) = self.database.as_ref().zip(read) {
+            database.users.store(read.accept());
             // Increment last: a session that sees the new generation must also see the new users.
             self.generation.fetch_add(1, Ordering::Release);
         }
-        Ok(())
+    }
+
+    /// Reloads the users file. On error the previous users remain in effect.
+    pub fn reload(&self) -> Result<(), FileError> {
+        self.read().map(|read| self.install(read))
     }
 }
 

@@ -16,7 +16,7 @@ mod rebalance_items;
 mod rebalance_leftovers;
 mod rebalance_outcome;
 mod rebalance_safety;
-mod replication;
+pub(crate) mod replication;
 mod sampling;
 
 use std::net::Ipv4Addr;

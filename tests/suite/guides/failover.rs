@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::EXAMPLES;
-use super::security::{CLIENTS, REPLICATION_STEP, TUTORIAL};
+use super::security::{CLIENTS, TUTORIAL};
 use super::site::{NODE_COUNT, Site, USER_COUNT, command, recipe, section};
 use crate::support::code_block::CodeBlock;
 use crate::support::process::wait_until;
@@ -111,14 +111,22 @@ fn php_server() -> String {
 
 /// Adds TLS and users to the nodes, and these settings to the application.
 fn secure(site: &Site, client_settings: &[CodeBlock]) {
-    let mut blocks = section(TUTORIAL, "Create the users");
-    for heading in [
+    let headings = [
         "1. Issue the certificates",
-        "2. Map the certificate to its user",
-        "3. Configure larderd",
-        REPLICATION_STEP,
-    ] {
-        blocks.extend(section(TUTORIAL, heading));
+        "2. Accept TLS",
+        "3. Move the peers",
+        "1. Create the users",
+        "2. Enable authentication",
+        "Client certificates",
+    ];
+    let mut blocks: Vec<_> = headings
+        .iter()
+        .flat_map(|it| section(TUTORIAL, it))
+        .collect();
+    // The guide's advice for a new cache.
+    blocks.retain(|block| !block.text.starts_with("user *") && !block.text.contains("systemctl"));
+    for block in &mut blocks {
+        block.text = block.text.replace("tls preferred", "tls required");
     }
     let scripts = blocks.iter().filter(|block| block.language == "sh");
     let script: String = scripts.map(|block| block.text.as_str()).collect();

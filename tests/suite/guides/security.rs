@@ -4,7 +4,6 @@
 //! `/etc/larder`, shell functions for systemd and the account `larder`, and loopback for the server's address.
 
 mod live_cache;
-mod second_port;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -22,11 +21,7 @@ use crate::support::server::free_port;
 use crate::support::third_party::{Tunnel, needs, python, root, run};
 
 pub(super) const TUTORIAL: &str = "docs/tls-and-authentication.md";
-pub(super) const REPLICATION_STEP: &str = "4. Add credentials for replication";
-const USERS_STEP: &str = "Create the users";
-const FIRST_TLS_STEP: &str = "1. Issue the certificates";
-const SAME_PORT_STEPS: [&str; 1] = ["The same port"];
-const SECOND_PORT_STEPS: [&str; 2] = ["A second port", "Close the old port"];
+const PEERS_STEP: &str = "3. Move the peers";
 const FIRST_ROTATION_STEP: &str = "Renew a certificate";
 pub(super) const CLIENTS: &str = "docs/clients.md";
 
@@ -64,22 +59,19 @@ struct Host {
     /// 0 for the first node, and 1 for the second.
     index: u8,
     port: u16,
-    /// Stands in for port 11212.
-    tls_port: u16,
 }
 
 impl Host {
     /// A host with the configuration file of the package.
     fn new() -> Self {
-        Self::node(0, free_port(), free_port())
+        Self::node(0, free_port())
     }
 
-    fn node(index: u8, port: u16, tls_port: u16) -> Self {
+    fn node(index: u8, port: u16) -> Self {
         let host = Self {
             directory: tempfile::tempdir().expect("a directory"),
             index,
             port,
-            tls_port,
         };
         let packaged = root().join("packaging/larderd.conf.example");
         let packaged = std::fs::read_to_string(packaged).expect("the packaged configuration");
@@ -99,7 +91,6 @@ impl Host {
             .replace("10.0.0.2", "127.0.0.3")
             .replace("127.0.0.1:1121", &format!("127.0.{}.1:1121", self.index))
             .replace("11211", &self.port.to_string())
-            .replace("11212", &self.tls_port.to_string())
             .replace("/etc/larder", path_text(self.directory.path()))
     }
 
@@ -154,23 +145,16 @@ impl Drop for Host {
     }
 }
 
-/// The blocks that create the users and add TLS, without the steps of the port that was not chosen.
-fn tls_steps(other_port: &[&str]) -> Vec<CodeBlock> {
+/// The blocks that start a single node, and give it TLS, users and client certificates.
+fn single_server_steps() -> Vec<CodeBlock> {
+    let start = "echo listen 10.0.0.1,127.0.0.1:11211 >> /etc/larder/larderd.conf
+        export LARDER_SERVER=cache-1.example:11211
+        systemctl restart larderd";
     let steps = code_blocks(TUTORIAL)
         .into_iter()
-        .skip_while(|block| block.section != FIRST_TLS_STEP)
         .take_while(|block| block.section != FIRST_ROTATION_STEP)
-        .filter(|block| !other_port.contains(&block.section.as_str()));
-    section(TUTORIAL, USERS_STEP)
-        .into_iter()
-        .chain(steps)
-        .collect()
-}
-
-fn single_server_steps(other_port: &[&str]) -> Vec<CodeBlock> {
-    let mut blocks = tls_steps(other_port);
-    blocks.retain(|block| block.section != REPLICATION_STEP);
-    blocks
+        .filter(|block| block.section != PEERS_STEP && !block.text.starts_with("replication-user"));
+    std::iter::once(shell_block(start)).chain(steps).collect()
 }
 
 fn shell_block(text: &str) -> CodeBlock {
@@ -186,12 +170,7 @@ fn shell_block(text: &str) -> CodeBlock {
 #[test]
 fn the_guides_to_tls_and_credential_rotation_work() {
     needs!("openssl");
-    let mut blocks = single_server_steps(&SAME_PORT_STEPS);
-    let closing = blocks
-        .iter()
-        .position(|block| block.section == SECOND_PORT_STEPS[1]);
-    let anonymous = "(unset LARDER_USER LARDER_PASSWORD_FILE LARDER_TLS_CA; command larder -s 127.0.0.1:11211 get greeting)";
-    blocks.insert(closing.expect("the last step"), shell_block(anonymous));
+    let mut blocks = single_server_steps();
     blocks.push(shell_block(
         "larder stats larder
         cp /etc/larder/shop.pem /etc/larder/first.pem
@@ -209,7 +188,7 @@ fn the_guides_to_tls_and_credential_rotation_work() {
     blocks.extend([with_certificate("first"), with_certificate("shop")]);
     blocks.push(shell_block(
         r#"printf 'set any 0 0 73\r\noperator %s\r\nrefresh_certs\r\nquit\r\n' "$(cat operator.password)" |
-        openssl s_client -quiet -verify_return_error -CAfile ca.pem -connect 127.0.0.1:11212"#,
+        openssl s_client -quiet -verify_return_error -CAfile ca.pem -connect 127.0.0.1:11211"#,
     ));
 
     let host = Host::new();
@@ -226,7 +205,6 @@ fn the_guides_to_tls_and_credential_rotation_work() {
         fingerprints.len() == 2 && fingerprints[0] == fingerprints[1],
         "{fingerprints:?}"
     );
-    assert_eq!(output_of(anonymous).trim_end(), "hello");
     assert!(output_of("larder clients").contains("LAST USED"));
     assert!(output_of("--tls-cert first.pem").starts_with("error: "));
     assert_eq!(output_of("--tls-cert shop.pem").trim_end(), "hello");
@@ -260,7 +238,7 @@ fn the_client_settings_for_tls_and_authentication_work() {
         "SASL modules"
     );
     let host = Host::new();
-    host.follow(&single_server_steps(&SECOND_PORT_STEPS));
+    host.follow(&single_server_steps());
     let assert_prints_hello = |command: &mut Command, program: &str| {
         let (code, output) = run(command, &host.localize(program));
         assert_eq!((code, output.trim_end()), (Some(0), "hello"), "{program}");

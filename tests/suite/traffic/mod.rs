@@ -98,7 +98,8 @@ const SETTINGS: &[Setting] = &[
     setting(1, 3, "noeviction", "-m 32 --lru-policy=noeviction"),
     setting(3, 2, "items-10k", "-m 32 -I 10k"),
     setting(5, 2, "items-4m", "-m 64 -I 4m"),
-    // Blocked clients queue whole values, and by default the queues may take several times the memory that a run allows.
+    // Blocked clients queue whole values, and by default the queues may take several times the memory that a run
+    // allows.
     setting(5, 1, "items-16m", "-m 64 -I 16m -o read_buf_mem_limit=24"),
     setting(1, 1, "factor-1.05", "-m 64 -f 1.05"),
     setting(1, 1, "factor-10", "-m 64 -f 10"),

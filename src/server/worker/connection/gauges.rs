@@ -76,7 +76,7 @@ impl Connection {
             State::Closing(_) => ConnState::Closing,
             _ if self.is_blocked() => ConnState::Mwrite,
             State::Watching => ConnState::Watch,
-            State::Serving | State::Waiting(_) => self.session.conn_state(),
+            State::Serving | State::Waiting(_) | State::StartingTls => self.session.conn_state(),
         };
         let command = self.session.last_command();
         let state = PackedState::new(conn_state, command, self.session.dialect());

@@ -17,15 +17,16 @@ fn session_count() -> usize {
 }
 
 /// A program whose arguments are the number of sessions and the servers. For each line `write VERSION` or
-/// `read VERSION` it prints the number of misses and that of other versions.
-pub(in crate::cluster) struct Sessions {
+/// `read VERSION` it prints the number of misses and that of other versions. `LARDER_TEST_CA` enables TLS, and
+/// `LARDER_TEST_KEY_PREFIX` replaces `session:`, for dalli and pymemcache.
+pub(crate) struct Sessions {
     child: Child,
     output: BufReader<ChildStdout>,
 }
 
 impl Sessions {
     /// `words` are a script in `tests/clients` and its first arguments.
-    pub(in crate::cluster) fn start(
+    pub(crate) fn start(
         mut command: Command,
         words: &[&str],
         count: usize,
@@ -46,7 +47,7 @@ impl Sessions {
     }
 
     #[track_caller]
-    pub(in crate::cluster) fn ask(&mut self, line: &str) -> (usize, usize) {
+    pub(crate) fn ask(&mut self, line: &str) -> (usize, usize) {
         writeln!(self.child.stdin.as_ref().expect("a pipe"), "{line}").expect("a running client");
         let mut reply = String::new();
         self.output.read_line(&mut reply).expect("a reply");

@@ -3,7 +3,7 @@
 //! `nodes.rs` runs the daemons, `keys.rs` is a client that fails over, and `proxy.rs` slows a link down.
 
 mod cas_values;
-mod clients;
+pub(crate) mod clients;
 mod connection_limit;
 mod credentials;
 mod failures;

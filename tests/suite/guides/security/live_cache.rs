@@ -2,25 +2,25 @@
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use super::{
-    Host, REPLICATION_STEP, SAME_PORT_STEPS, SECOND_PORT_STEPS, TUTORIAL, USERS_STEP, section,
-    shell_block, tls_steps,
-};
+use super::{Host, PEERS_STEP, TUTORIAL, section, shell_block};
+use crate::cluster::replication::clients::Sessions;
 use crate::support::Client;
 use crate::support::code_block::CodeBlock;
 use crate::support::process::{test_timeout, wait_until};
 use crate::support::server::free_port;
-use crate::support::third_party::needs;
+use crate::support::third_party::{needs, python};
 
 const PERSISTENCE: &str = "snapshot /etc/larder/snapshot";
 const PAIR: &str = "pair 127.0.0.2,127.0.0.3";
 const NODE_LIST: &str = "cluster-file /etc/larder/nodes\ncluster-state /etc/larder/state";
-const RULE: &str = "copies session:=pymemcache";
+const RULE: &str = "copies session:=pymemcache\ncopies rails:=dalli";
+const SESSION_COUNT: usize = 200;
 
 /// An application that keeps writing. It reconnects after a restart, but fails if a request is refused.
 struct Traffic {
@@ -76,9 +76,57 @@ impl Traffic {
     }
 }
 
+/// An application with a real client library. It keeps reading and changing all its sessions, and fails if one is lost.
+struct Application {
+    /// The version of the sessions. The thread ends when it has the only reference.
+    version: Arc<AtomicU64>,
+    thread: JoinHandle<u64>,
+}
+
+impl Application {
+    /// Takes over the sessions of the previous deployment, which have this version. There are none before version 1.
+    fn deploy(mut sessions: Sessions, version: u64) -> Self {
+        let version = Arc::new(AtomicU64::new(version));
+        let shared = Arc::clone(&version);
+        let thread = thread::spawn(move || {
+            loop {
+                let current = shared.load(Ordering::Relaxed);
+                if current > 0 {
+                    assert_eq!(sessions.ask(&format!("read {current}")), (0, 0));
+                }
+                if Arc::strong_count(&shared) == 1 {
+                    return current;
+                }
+                sessions.ask(&format!("write {}", current + 1));
+                shared.store(current + 1, Ordering::Relaxed);
+            }
+        });
+        let application = Self { version, thread };
+        application.await_progress();
+        application
+    }
+
+    fn await_progress(&self) {
+        let version = || self.version.load(Ordering::Relaxed);
+        let wanted = version() + 2;
+        assert!(wait_until(
+            || version() >= wanted || self.thread.is_finished()
+        ));
+    }
+
+    /// Returns the version of the sessions.
+    fn stop(self) -> u64 {
+        self.await_progress();
+        drop(self.version);
+        self.thread.join().expect("no session is lost")
+    }
+}
+
 struct Cache {
     hosts: Vec<Host>,
     replicates: bool,
+    /// The number of nodes that applications use.
+    serving_count: usize,
     /// Restores the operator's shell, because each step runs in a new one.
     profile: String,
 }
@@ -87,12 +135,16 @@ impl Cache {
     /// Starts nodes without authentication, and stores an item.
     fn start(node_count: u8, settings: &[&str]) -> Self {
         let port = free_port();
-        let tls_port = free_port();
         let cache = Self {
             hosts: (0..node_count)
-                .map(|index| Host::node(index, port, tls_port))
+                .map(|index| Host::node(index, port))
                 .collect(),
             replicates: settings.contains(&PAIR) || settings.contains(&RULE),
+            serving_count: if settings.contains(&PAIR) {
+                1
+            } else {
+                node_count.into()
+            },
             profile: "cd /etc/larder\nexport LARDER_SERVER=10.0.0.1:11211\n".to_owned(),
         };
         cache.run_everywhere(&format!(
@@ -151,7 +203,7 @@ impl Cache {
 
     fn keep_variables(&mut self, blocks: &[CodeBlock]) {
         let lines = blocks.iter().flat_map(|block| block.text.lines());
-        let lines = lines.filter(|line| line.starts_with("export ") || line.starts_with("PORT="));
+        let lines = lines.filter(|line| line.starts_with("export "));
         self.profile.extend(lines.flat_map(|line| [line, "\n"]));
     }
 
@@ -184,21 +236,21 @@ impl Cache {
 
     fn add_passwords(mut self) {
         let anonymous = Traffic::start(self.first().address(), "anonymous");
-        let mut blocks = section(TUTORIAL, USERS_STEP);
-        blocks.extend(section(TUTORIAL, "1. Enable authentication"));
+        let mut blocks = section(TUTORIAL, "1. Create the users");
+        blocks.extend(section(TUTORIAL, "2. Enable authentication"));
         blocks.retain(|block| self.replicates || !block.text.starts_with("replication-user"));
         self.configure(
             blocks,
             &["users", "operator.password", "replication.password"],
         );
-        self.roll_out("2. Restart one node at a time");
+        self.roll_out("3. Restart one node at a time");
 
         let login = format!("shop {}", self.first().read("shop.password").trim_end());
         let shop = Traffic::start(self.first().address(), &login);
         anonymous.finish();
         for step in [
-            "3. Give the applications their passwords",
-            "4. Require the passwords",
+            "4. Give the applications their passwords",
+            "5. Require the passwords",
         ] {
             self.keep_variables(&section(TUTORIAL, step));
             self.roll_out(step);
@@ -216,42 +268,79 @@ impl Cache {
         }
     }
 
-    fn add_tls(&mut self, other_port: &[&str]) {
-        let restart = "6. Restart the nodes";
-        self.run_everywhere("sed -i '/^listen /d' larderd.conf");
-        let mut blocks = tls_steps(other_port);
-        self.keep_variables(&blocks);
-        blocks.retain(|block| self.replicates || block.section != REPLICATION_STEP);
-        let blocks = blocks
-            .into_iter()
-            .take_while(|block| block.section != restart);
-        self.configure(
-            blocks.collect(),
-            &[
-                "ca.pem",
-                "server.pem",
-                "server.key",
-                "users",
-                "operator.password",
-            ],
-        );
-        for block in section(TUTORIAL, restart)
-            .iter()
-            .filter(|it| it.language == "sh")
-        {
-            self.run_everywhere(&block.text);
-        }
-        self.assert_item_and_replication_survived();
+    /// Starts pymemcache and dalli, which take over the sessions with these versions.
+    fn deploy(&self, has_tls: bool, versions: [u64; 2]) -> [Application; 2] {
+        let start = |mut command: Command, words: &[&str], prefix, version| {
+            command.env("LARDER_TEST_KEY_PREFIX", prefix);
+            if has_tls {
+                command.env(
+                    "LARDER_TEST_CA",
+                    self.first().directory.path().join("ca.pem"),
+                );
+            }
+            let hosts = self.hosts[..self.serving_count].iter();
+            let servers = hosts.map(|host| host.address().to_string());
+            Application::deploy(
+                Sessions::start(command, words, SESSION_COUNT, servers),
+                version,
+            )
+        };
+        [
+            start(
+                python(),
+                &["sessions.py", "pymemcache"],
+                "session:",
+                versions[0],
+            ),
+            start(
+                Command::new("ruby"),
+                &["sessions.rb"],
+                "rails:",
+                versions[1],
+            ),
+        ]
     }
 
-    fn add_tls_on_a_second_port(mut self) {
-        let anonymous = Traffic::start(self.first().address(), "anonymous");
-        self.add_tls(&SAME_PORT_STEPS);
-        anonymous.finish();
-        self.roll_out(SECOND_PORT_STEPS[1]);
-        self.assert_item_and_replication_survived();
+    fn add_tls(mut self) {
+        let pids = |cache: &Self| -> Vec<_> {
+            cache
+                .hosts
+                .iter()
+                .map(|it| it.read("larderd.pid"))
+                .collect()
+        };
+        let first_pids = pids(&self);
+        let mut forgotten = Client::tcp(self.first().address());
+        let applications = self.deploy(false, [0, 0]);
+        let issue = section(TUTORIAL, "1. Issue the certificates");
+        self.configure(issue, &["ca.pem", "server.pem", "server.key"]);
+        let steps = ["2. Accept TLS", PEERS_STEP];
+        for step in &steps[..=usize::from(self.replicates)] {
+            for host in &self.hosts {
+                host.follow(&section(TUTORIAL, step));
+                self.await_replication();
+                applications.iter().for_each(Application::await_progress);
+            }
+        }
+
+        let applications = self.deploy(true, applications.map(Application::stop));
+        self.keep_variables(&section(TUTORIAL, "4. Move the clients"));
+        self.roll_out("4. Move the clients");
+        forgotten.sync();
+        self.roll_out("5. Require TLS");
+        forgotten.expect_close();
+        let _versions = applications.map(Application::stop);
+
+        self.await_replication();
+        assert_eq!(self.run(self.first(), "larder get old").trim_end(), "kept");
+        assert_eq!(pids(&self), first_pids);
         for host in &self.hosts {
-            TcpStream::connect(host.address()).expect_err("the old port is closed");
+            let mut plain = Client::tcp(host.address());
+            plain.send(
+                "mn
+",
+            );
+            assert!(!plain.rest().starts_with(b"MN"));
         }
     }
 }
@@ -278,22 +367,22 @@ fn a_replicated_cluster_gets_passwords() {
 }
 
 #[test]
-fn a_node_gets_tls_on_a_second_port() {
+fn a_node_gets_tls_without_a_restart_or_a_lost_session() {
     larder_test_support::long_running!();
-    needs!("openssl");
-    Cache::start(1, &[PERSISTENCE]).add_tls_on_a_second_port();
+    needs!("openssl", "Python clients", "Ruby client");
+    Cache::start(1, &[]).add_tls();
 }
 
 #[test]
-fn a_pair_gets_tls_on_a_second_port() {
+fn a_pair_gets_tls_without_a_restart_or_a_lost_session() {
     larder_test_support::long_running!();
-    needs!("openssl");
-    Cache::start(2, &[PAIR, PERSISTENCE]).add_tls_on_a_second_port();
+    needs!("openssl", "Python clients", "Ruby client");
+    Cache::start(2, &[PAIR]).add_tls();
 }
 
 #[test]
-fn a_replicated_cluster_gets_tls_on_the_same_port() {
+fn a_replicated_cluster_gets_tls_without_a_restart_or_a_lost_session() {
     larder_test_support::long_running!();
-    needs!("openssl");
-    Cache::start(2, &[NODE_LIST, RULE, PERSISTENCE]).add_tls(&SECOND_PORT_STEPS);
+    needs!("openssl", "Python clients", "Ruby client");
+    Cache::start(2, &[NODE_LIST, RULE]).add_tls();
 }

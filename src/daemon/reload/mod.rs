@@ -2,6 +2,11 @@
 //!
 //! The parts of a reload are independent, so that a mistake in one file cannot keep a revoked credential valid. A part
 //! that fails keeps its previous state, and is reported in `stats larder` until the next reload.
+//!
+//! `tls.rs` has the TLS settings, and `follow.rs` loads changed credentials without a signal.
+
+mod follow;
+mod tls;
 
 use std::ffi::OsString;
 use std::fmt::Display;
@@ -9,6 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use log::Level;
+
+pub(super) use follow::FollowedFiles;
 
 use super::check::pending::check_new_files;
 use super::startup_message;
@@ -18,6 +25,7 @@ use crate::config::flags::{self, Setting};
 use crate::config::loaded::FileSetting;
 use crate::config::parse::{self, StartAction};
 use crate::config::value::show_bytes;
+use crate::net::tls::ServerTls;
 use crate::server::{check_cluster_files, check_replication_credentials, fit_connections_to_files};
 use crate::session::{Authenticator, Shared};
 use crate::util::host_memory::usable_memory;
@@ -34,6 +42,14 @@ const REFUSABLE: [&str; 4] = [
     "replication-",
 ];
 
+/// A reload cannot apply these, and must not report success while the cache is less protected than its file says.
+const AUTHENTICATION_SETTINGS: [&str; 3] = ["auth-file", "enable-sasl", "admin-token-file"];
+
+// The parts whose files are also followed, by their names in `stats larder`.
+const USERS: &str = "users";
+const ADMIN_TOKEN: &str = "admin-token";
+const CERTIFICATES: &str = "certificates";
+
 /// A part of a reload has failed, and the reason has been logged.
 #[derive(Debug)]
 struct Failed;
@@ -48,6 +64,7 @@ pub(super) struct Reload {
     /// What the file set at startup, including what the environment or the command line overrides.
     pub(super) initial_file: Vec<FileSetting>,
     pub(super) shared: Arc<Shared>,
+    pub(super) tls: Arc<ServerTls>,
     pub(super) admin: Option<AdminAuth>,
     /// Compression was configured explicitly, rather than left at its default.
     pub(super) is_compress_given: bool,
@@ -60,21 +77,22 @@ pub(super) struct Reload {
 }
 
 impl Reload {
-    pub(super) fn run(&self) {
+    /// Returns whether all parts have succeeded.
+    pub(super) fn run(&self) -> bool {
         let settings = &self.shared.settings;
         let before = settings.configured();
         let users = self.reload_users();
         let admin_token = self.reload_admin_token();
-        let certificates = self.reload_certificates();
         let file = self.read_settings();
+        let tls = self.reload_tls(file.as_ref());
         let applied = file
             .as_ref()
             .map_or(Err(Failed), |new| self.apply_settings(new));
         let parts = [
-            ("users", users),
-            ("admin-token", admin_token),
-            ("certificates", certificates),
-            ("settings", applied),
+            (USERS, users),
+            (ADMIN_TOKEN, admin_token),
+            (CERTIFICATES, tls.certificates),
+            ("settings", applied.and(tls.settings)),
             ("cluster", self.check_cluster()),
         ];
         if let Some(warning) = Authenticator::replication_warning(file.as_ref().unwrap_or(&before))
@@ -105,6 +123,7 @@ impl Reload {
             // Without `-v`, the failure would otherwise remain the last word in the log.
             log::warn!("settings reloaded after a failed reload  changed={changed}");
         }
+        failed.is_empty()
     }
 
     /// Lowers `-m auto` from the tight limit to the usual one, unless the restored items need more. Must be called once
@@ -154,19 +173,6 @@ impl Reload {
         })
     }
 
-    fn reload_certificates(&self) -> Result<(), Failed> {
-        let running = self.shared.settings.at_startup();
-        if !running.tls.enabled && !running.admin_tls {
-            return Ok(());
-        }
-        let now = self.shared.clock.now();
-        // `refresh_certificates` logs its own result.
-        self.shared
-            .server
-            .refresh_certificates(now)
-            .map_err(|_| Failed)
-    }
-
     /// The cluster thread applies these files. A reload cannot wait for its result, because that thread may be waiting
     /// for etcd or a name server.
     fn check_cluster(&self) -> Result<(), Failed> {
@@ -211,8 +217,11 @@ impl Reload {
             self.apply_item_size(new),
             self.apply_replication_credentials(new),
             self.check_next_start(new),
+            self.check_authentication(new),
         ];
-        let is_refusable = |it: &Setting| REFUSABLE.iter().any(|name| it.name.starts_with(name));
+        let is_refusable = |it: &Setting| {
+            tls::is_tls_setting(it) || REFUSABLE.iter().any(|name| it.name.starts_with(name))
+        };
         self.configure(|configured| {
             for setting in flags::all().filter(|it| it.reload && !is_refusable(it)) {
                 setting.copy_value(new, configured);
@@ -221,7 +230,9 @@ impl Reload {
         self.shared.update_spare_memory();
         let settings = &self.shared.settings;
         let configured = settings.configured();
-        let pending = flags::differing(&configured, new).filter(|it| !it.reload);
+        let is_tls_pending = tls::awaited_setting(&configured, new).is_some();
+        let pending = flags::differing(&configured, new)
+            .filter(|it| !it.reload || is_tls_pending && tls::is_tls_setting(it));
         *settings.pending_settings.lock() = pending.map(|it| it.name).collect();
         self.log_kept_values();
         results.into_iter().collect()
@@ -235,7 +246,12 @@ impl Reload {
     }
 
     fn check_next_start(&self, new: &Config) -> Result<(), Failed> {
-        let errors = check_new_files(self.shared.settings.at_startup(), new, self.was_root);
+        let mut running = self.shared.settings.configured();
+        if tls::awaited_setting(&running, new).is_none() {
+            // `reload_tls` has tried these files.
+            running.tls = new.tls.clone();
+        }
+        let errors = check_new_files(&running, new, self.was_root);
         for error in &errors {
             log::error!("the next start would fail: {error}");
         }
@@ -243,6 +259,17 @@ impl Reload {
             Ok(())
         } else {
             Err(Failed)
+        }
+    }
+
+    fn check_authentication(&self, new: &Config) -> Result<(), Failed> {
+        let running = self.shared.settings.at_startup();
+        let mut changed = flags::differing(running, new).map(|it| it.name);
+        match changed.find(|name| AUTHENTICATION_SETTINGS.contains(name)) {
+            Some(name) => Err(fail(format!(
+                "cannot apply `{name}`, so clients are admitted as before; restart larderd"
+            ))),
+            None => Ok(()),
         }
     }
 
@@ -451,6 +478,7 @@ mod tests {
             arguments: Vec::new(),
             shared: Arc::new(Shared::in_process(parsed(flags)).unwrap()),
             initial_file: Vec::new(),
+            tls: Arc::default(),
             admin: None,
             is_compress_given: false,
             is_threads_given: false,
