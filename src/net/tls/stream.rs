@@ -11,7 +11,7 @@ use crate::auth::CertificateSubject;
 use crate::limits::SECURED_OUTPUT_SIZE_MAX;
 use crate::net::socket::{Received, Sending, Sent, receive, send_parts};
 use crate::net::trusted_certificates::explain;
-use crate::net::x509::Certificate;
+use crate::net::x509::{Certificate, Validity};
 
 /// Maximum number of socket reads per receive, so that a client that sends only empty records cannot
 /// monopolize a worker.
@@ -125,10 +125,11 @@ impl TlsStream {
         self.connection.peer_certificates().is_some()
     }
 
-    /// Subject of the client's certificate, if it sent one. It has been verified.
-    pub(crate) fn certificate(&self) -> Option<CertificateSubject> {
+    /// Subject and validity of the client's certificate, if it sent one. It has been verified.
+    pub(crate) fn certificate(&self) -> Option<(CertificateSubject, Validity)> {
         let first = self.connection.peer_certificates()?.first()?;
-        Certificate::parse(first).ok()?.subject().ok()
+        let certificate = Certificate::parse(first).ok()?;
+        Some((certificate.subject().ok()?, certificate.validity().ok()?))
     }
 
     /// Receives and decrypts until `room` is full or the socket has no more input. If decrypted data may remain in
