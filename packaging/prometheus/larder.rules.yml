@@ -264,6 +264,31 @@ groups:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanize }} days"
           description: "Clients reject a certificate once it or an intermediate in its file has expired. Replace the certificate file, or remove an intermediate that clients do not need, then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
+      - alert: LarderClientCertificateEnds
+        expr: |
+          (larder_tls_client_certificate_not_after_timestamp_seconds - time()) / 86400 < 30
+          unless 100 * (larder_tls_client_certificate_not_after_timestamp_seconds - time())
+            >= 7 * (larder_tls_client_certificate_not_after_timestamp_seconds - larder_tls_client_certificate_not_before_timestamp_seconds)
+        for: 5m
+        labels:
+          severity: warning
+          rule: certificate
+        annotations:
+          summary: "A client certificate for {{ $labels.instance }} expires in {{ $value | humanize }} days (subject: {{ $labels.subject }})"
+          description: "A client cannot connect once its certificate has expired. Renew the certificate on each host that has it, and restart the client, because its open connections still count as using the old one."
+
+      # Unlike larder_tls_errors_total, this counter ignores health checks that send nothing. A scan that takes less than
+      # five minutes leaves the window before the alert fires.
+      - alert: LarderHandshakesFail
+        expr: increase(larder_dropped_connections_total{kind="tls"}[5m]) >= 10
+        for: 10m
+        labels:
+          severity: warning
+          rule: failures
+        annotations:
+          summary: "TLS keeps failing for clients of {{ $labels.instance }}; `larder doctor` names the client and the cause"
+          description: "The client cannot connect, or loses its connection. Check that the client uses TLS, trusts the server's certificate, and presents a valid certificate if one is required."
+
       - alert: LarderCertificateNotTaken
         expr: increase(larder_tls_refresh_failures_total[1h]) > 0
         labels:

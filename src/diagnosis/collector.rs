@@ -1,9 +1,11 @@
 //! Collects what the workers and the store have sampled. The maintenance thread records, and reports only read.
 
 use super::metrics::bandwidth::ReplyGrowth;
+use super::metrics::client_certificates::ClientCertificates;
 use super::metrics::command_mix::CommandMix;
 use super::metrics::contention::locks::LockItem;
 use super::metrics::contention::{Contention, ContentionReading};
+use super::metrics::hosts::HostTable;
 use super::metrics::pressure::PressureMetrics;
 use super::metrics::pressure::connections::Connections;
 use super::metrics::pressure::slow_commands::{Latencies, SlowLogMetrics};
@@ -23,6 +25,8 @@ use crate::time::Now;
 pub(crate) struct Collector {
     pub(crate) stalls: Stalls,
     pub(crate) connections: Connections,
+    pub(crate) hosts: HostTable,
+    pub(crate) client_certificates: ClientCertificates,
     pub(crate) latencies: Latencies,
     pub(crate) startup: Startup,
     pub(crate) shortfall: Shortfall,
@@ -99,7 +103,7 @@ impl Collector {
         RecentStats {
             pressure: Some(PressureMetrics {
                 stalls: self.stalls.report(now.uptime_s),
-                connections: self.connections.report(now.uptime_s),
+                connections: self.connections.report(self.hosts.top_opener, now.uptime_s),
                 slow_command: self.latencies.slowest(now.uptime_s),
                 slow_log: SlowLogMetrics::of(&registry.slow().newest(), now.unix_s),
             }),
@@ -110,6 +114,8 @@ impl Collector {
             reply_growth,
             traffic: Some(traffic.group(&traffic.total)),
             contention,
+            plaintext: Some(self.hosts.plaintext(now.uptime_s)),
+            client_certificates: self.client_certificates.report(now.uptime_s),
             ..RecentStats::default()
         }
     }

@@ -47,6 +47,7 @@ named_enum! {
         TemporaryTtl = "-o temporary_ttl",
         Threads = "-t",
         Tls = "-Z",
+        TlsMode = "--tls",
         UdpPort = "-U",
         UsersFile = "-Y",
         Wait = "--wait",

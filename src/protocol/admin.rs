@@ -140,6 +140,8 @@ pub enum Stats<'a> {
     Prefixes,
     /// Failed requests and closed connections of the last few minutes.
     Failures,
+    /// The hosts that clients connect from.
+    Hosts,
     /// Counters for the last few minutes.
     Recent,
     Reset,
@@ -307,6 +309,7 @@ pub fn stats(mut tokens: Tokens<'_>) -> Result<Stats<'_>, ProtocolError> {
             _ => return Err(ProtocolError::DetailUsage),
         }),
         b"extstore" => Stats::Extstore,
+        b"hosts" => Stats::Hosts,
         b"hotkeys" => Stats::HotKeys,
         b"items" => Stats::Items,
         b"larder" => Stats::Larder,

@@ -55,6 +55,35 @@ pub(crate) const CLIENTS: List = List {
     ..LIST
 };
 
+#[cfg(any(feature = "client", test))]
+pub(crate) const HOSTS: List = List {
+    summary: |report, shown| {
+        let rows = report.rows("host");
+        if rows.len() == shown {
+            return String::new();
+        }
+        let hidden = rows.iter().skip(shown);
+        let plaintext = hidden.filter(|row| row.get("plaintext_idle_s").is_some());
+        format!(
+            "{shown} of {}. Of the others, {} sent requests without TLS.",
+            counted(rows.len() as u64, "host"),
+            count(plaintext.count() as u64)
+        )
+    },
+    columns: columns! {
+        "addr" "Host" "IP address, `unix` for Unix sockets, or `other` for all hosts that do not fit the table";
+        "requests_per_s" "Requests/s" "over a recent ten seconds, including connections that have closed";
+        "share_percent" "Share" "share of all requests in that time";
+        "plaintext_idle_s" "Last without TLS" "time since its last request over TCP without TLS; absent after 25 hours, unless that connection is still open";
+        "plaintext_connections" "Open without TLS" "open TCP connections that have sent a request without TLS";
+        "connections" "Open" "open connections";
+        "connections_per_s" "New/s" "connections opened per second";
+        "idle_s" "Idle" "time since its last request";
+        "requests" "Requests" "total since the host entered the table";
+    },
+    ..LIST
+};
+
 #[cfg(feature = "client")]
 pub(crate) const CONNECTIONS: List = List {
     about: "Connections and listeners of a memcached.",

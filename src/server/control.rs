@@ -21,15 +21,16 @@ use super::worker::connection_table::{
 use super::worker::mailbox::{Mailbox, ThreadExited, WakeConnection, WorkerMessage};
 use crate::config::log_level;
 use crate::config::tls::{TlsPolicy, TlsUse};
+use crate::diagnosis::metrics::client_certificates::ClientCertificates;
+use crate::diagnosis::metrics::hosts::HostReading;
 use crate::net::stream::Stream;
 use crate::net::tls::ServerTls;
 use crate::session::flash::tier::FlashRead;
 use crate::session::{
-    Choice, Chosen, ClientReport, HashJob, Killed, ServerControl, ServerStats, SnapshotReply,
-    TlsFacts,
+    Choice, Chosen, ClientReport, HashJob, Killed, ReadingKind, ServerControl, ServerStats,
+    SnapshotReply, TlsFacts,
 };
 use crate::stats::Counters;
-use crate::stats::recent::ClientLoad;
 use crate::time::Now;
 
 /// File descriptors used by each worker and each TLS handshake thread: one for its poll, one for its waker.
@@ -172,8 +173,12 @@ impl ServerControl for Arc<RunningServer> {
             .choose(now.uptime_s, &self.current(), choice, count)
     }
 
-    fn client_load(&self) -> ClientLoad {
-        self.connection_table.measure_load()
+    fn read_hosts(&self, kind: ReadingKind) -> HostReading {
+        self.connection_table.read_hosts(kind)
+    }
+
+    fn read_certificates(&self, now: Now) -> ClientCertificates {
+        self.connection_table.read_certificates(now.uptime_s)
     }
 
     fn kill(&self, target: &str, after: i32) -> Option<Killed> {

@@ -77,7 +77,9 @@ pub struct RecentCounts {
     /// Uptime at which each counter last increased.
     grew_s: ByCounter<Option<u32>>,
     pub clients: ClientLoad,
+    /// The uptime and the number of requests at the last reading of `clients`.
     clients_s: u32,
+    clients_requests: u64,
     /// The client that had the most connections when a connection was refused, and how many it had.
     pub crowd: (String, u64),
     crowd_s: u32,
@@ -110,6 +112,7 @@ impl RecentCounts {
             grew_s: ByCounter::default(),
             clients: ClientLoad::default(),
             clients_s: uptime_s,
+            clients_requests: 0,
             crowd: Default::default(),
             crowd_s: uptime_s,
             crowd_refused: 0,
@@ -120,6 +123,17 @@ impl RecentCounts {
     pub fn needs_clients(&self) -> bool {
         self.now.uptime_s.saturating_sub(self.clients_s) >= CLIENT_INTERVAL_S
             || self.refused() > self.crowd_refused
+    }
+
+    /// The seconds and the requests since the last `record_clients`.
+    pub(crate) fn since_clients(&self) -> (u32, u64) {
+        let elapsed_s = self.now.uptime_s.saturating_sub(self.clients_s);
+        (elapsed_s, self.requests() - self.clients_requests)
+    }
+
+    /// Whether the latest reading has found new requests.
+    pub(crate) fn has_new_requests(&self) -> bool {
+        self.grew_s[RecentCounter::Requests as usize] == Some(self.now.uptime_s)
     }
 
     pub fn record_clients(&mut self, load: ClientLoad) {
@@ -135,7 +149,12 @@ impl RecentCounts {
             }
         }
         self.clients_s = self.now.uptime_s;
+        self.clients_requests = self.requests();
         self.clients = load;
+    }
+
+    fn requests(&self) -> u64 {
+        self.now.counts[RecentCounter::Requests as usize]
     }
 
     fn refused(&self) -> u64 {

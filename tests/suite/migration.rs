@@ -297,7 +297,7 @@ fn doctor_warns_while_authentication_waits_for_a_restart() {
     .expect("a file");
     server.signal(Signal::HUP);
     assert!(wait_until(
-        || doctor(&server, &[]).contains("may still be open to all")
+        || doctor(&server, &[]).contains("the last reload failed for: settings")
     ));
 }
 

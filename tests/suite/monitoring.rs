@@ -331,6 +331,61 @@ fn an_alert_fires_for_a_notable_share_of_failed_requests_only() {
 }
 
 #[test]
+fn alerts_fire_for_an_overdue_client_certificate_and_lasting_tls_failures_only() {
+    needs!("promtool");
+    let failures = |instance: &str, kind: &str, values| {
+        let labels = format!("instance=\"{instance}\", kind=\"{kind}\"");
+        series(
+            &format!("larder_dropped_connections_total{{{labels}}}"),
+            values,
+        )
+    };
+    let certificate = |subject: &str, left_days: i64, lifetime_days: i64| {
+        let bounds = [("after", left_days), ("before", left_days - lifetime_days)];
+        let lines = bounds.map(|(bound, days)| {
+            let name = format!("larder_tls_client_certificate_not_{bound}_timestamp_seconds");
+            let name = format!("{name}{{subject=\"{subject}\"}}");
+            series(&name, &format!("{}x20", days * 86_400))
+        });
+        lines.concat()
+    };
+    let input = [
+        failures("failing", "tls", "0+5x20"),
+        failures("scanned", "tls", "0 0+200x3 600x20"),
+        failures("checked", "unused", "0+30x20"),
+        certificate("overdue", 20, 365),
+        certificate("fresh", 300, 365),
+        certificate("short-lived", 1, 1),
+    ];
+    let alerts = [
+        (
+            "HandshakesFail",
+            "instance=\"failing\", kind=\"tls\", rule=\"failures\"",
+        ),
+        (
+            "ClientCertificateEnds",
+            "subject=\"overdue\", rule=\"certificate\"",
+        ),
+    ];
+    let expectations = alerts.map(|(name, labels)| {
+        let alert = format!("alertname=\"Larder{name}\", alertstate=\"firing\"");
+        format!(
+            "      - expr: 'max_over_time(ALERTS{{{alert}}}[20m])'\n        eval_time: 20m\n        exp_samples:\n          \
+             - {{labels: '{{{alert}, {labels}, severity=\"warning\"}}', value: 1}}\n"
+        )
+    });
+    let test = text_file(&format!(
+        "rule_files: ['{}']\ntests:\n  - interval: 1m\n    input_series:\n{}    promql_expr_test:\n{}",
+        file(RULES).display(),
+        input.concat(),
+        expectations.concat(),
+    ));
+    let mut promtool = Command::new(in_path("promtool"));
+    let (code, output) = run(promtool.args(["test", "rules"]).arg(test.path()), "");
+    assert_eq!(code, Some(0), "{output}");
+}
+
+#[test]
 fn alerts_fire_for_a_fallen_hit_ratio_and_a_busy_worker_only() {
     needs!("promtool");
     let gets = |instance: &str, hits: &str, misses: &str| {

@@ -421,7 +421,10 @@ Examples:
 The command takes a second to measure request rates. With memcached, it shows `stats conns` and cannot close \
 connections.
 
-If larderd has several listeners, a second table shows when any client last sent data to each. In \
+A second table lists the hosts, including those whose connections have already closed, and shows when each last sent a \
+request without TLS. For JSON, use `larder stats hosts --json`.
+
+If larderd has several listeners, a third table shows when any client last sent data to each. In \
 `larder stats conns`, that is unused_s.
 
 Examples:

@@ -37,6 +37,7 @@ named_enum! {
         Stalls = "stalls",
         Stores = "stores",
         Threads = "threads",
+        Tls = "tls",
         Traffic = "traffic",
         Udp = "udp",
         Waiting = "waiting",

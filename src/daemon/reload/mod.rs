@@ -43,7 +43,13 @@ const REFUSABLE: [&str; 4] = [
 ];
 
 /// A reload cannot apply these, and must not report success while the cache is less protected than its file says.
-const AUTHENTICATION_SETTINGS: [&str; 3] = ["auth-file", "enable-sasl", "admin-token-file"];
+const PROTECTIVE_SETTINGS: [&str; 5] = [
+    "auth-file",
+    "enable-sasl",
+    "listen",
+    "admin-token-file",
+    "admin-tls",
+];
 
 // The parts whose files are also followed, by their names in `stats larder`.
 const USERS: &str = "users";
@@ -217,7 +223,7 @@ impl Reload {
             self.apply_item_size(new),
             self.apply_replication_credentials(new),
             self.check_next_start(new),
-            self.check_authentication(new),
+            self.check_protection(new),
         ];
         let is_refusable = |it: &Setting| {
             tls::is_tls_setting(it) || REFUSABLE.iter().any(|name| it.name.starts_with(name))
@@ -262,10 +268,10 @@ impl Reload {
         }
     }
 
-    fn check_authentication(&self, new: &Config) -> Result<(), Failed> {
+    fn check_protection(&self, new: &Config) -> Result<(), Failed> {
         let running = self.shared.settings.at_startup();
         let mut changed = flags::differing(running, new).map(|it| it.name);
-        match changed.find(|name| AUTHENTICATION_SETTINGS.contains(name)) {
+        match changed.find(|name| PROTECTIVE_SETTINGS.contains(name)) {
             Some(name) => Err(fail(format!(
                 "cannot apply `{name}`, so clients are admitted as before; restart larderd"
             ))),

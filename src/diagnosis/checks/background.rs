@@ -4,26 +4,12 @@ use super::events;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::metrics::setup::{CertificateValidity, SnapshotSpace};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
-use crate::report::units::{duration_words, size};
+use crate::report::units::{count, duration_words, size};
 use crate::stats::recent::RecentCounter::{
     FlashBadReads, FlashWriteErrors, SnapshotFailures, Snapshots, TlsRefreshFailures,
 };
 
 const DAY_S: u64 = 86_400;
-
-impl CertificateValidity {
-    fn lifetime_s(&self) -> u64 {
-        self.ends.abs_diff(self.starts)
-    }
-
-    /// How long before the expiry the warning begins.
-    ///
-    /// A short-lived certificate is renewed automatically, and always expires soon. It is overdue only near the end of
-    /// its lifetime, because Vault's agent waits for up to 92% of it.
-    fn warning_s(&self) -> u64 {
-        (30 * DAY_S).min(self.lifetime_s().saturating_mul(7) / 100)
-    }
-}
 
 fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnoses<'_>) {
     let meaning = "clients reject a certificate once it or an intermediate in its file has expired";
@@ -49,10 +35,50 @@ fn expiry(certificate: &CertificateValidity, now_unix_s: i64, out: &mut Diagnose
     }
 }
 
+/// Maximum number of client certificates that a diagnosis names.
+const NAMED_COUNT_MAX: usize = 3;
+
+fn client_expiry(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
+    let now_unix_s = metrics.general.time;
+    let mut due = metrics.client_certificates.iter().filter(|it| {
+        it.validity.ends < now_unix_s.saturating_add_unsigned(it.validity.warning_s())
+    });
+    let named = due.by_ref().take(NAMED_COUNT_MAX).map(|it| {
+        let left = duration_words(it.validity.ends.abs_diff(now_unix_s));
+        let expiry = if it.validity.ends > now_unix_s {
+            format!("expires in {left}")
+        } else {
+            format!("expired {left} ago")
+        };
+        let others = match it.hosts {
+            0 | 1 => String::new(),
+            hosts => format!(", one of {} hosts that have it", count(hosts)),
+        };
+        let idle = duration_words(it.idle_s);
+        format!(
+            "the client certificate `{}` {expiry}, and was last used {idle} ago by {}{others}",
+            it.subject, it.host
+        )
+    });
+    let mut seen: Vec<String> = named.collect();
+    if due.next().is_some() {
+        seen.push("`larder stats recent` lists more".to_owned());
+    }
+    if !seen.is_empty() {
+        out.add(
+            Warning,
+            seen.join("; "),
+            "a client cannot connect once its certificate has expired",
+            "renew the certificate on each host that has it, and restart the client, because its open connections still count as using the old one",
+        );
+    }
+}
+
 pub(super) fn certificate(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if let Some(certificate) = &metrics.larder.certificate {
         expiry(certificate, metrics.general.time, out);
     }
+    client_expiry(metrics, out);
     if metrics.events[TlsRefreshFailures].is_unresolved(metrics.general.tls_refreshed_s) {
         let failures = metrics.events[TlsRefreshFailures].describe(metrics.period_s);
         report! { out, Warning; "failed reloads of the TLS certificate: {failures}"; "the previous certificate is still in use";

@@ -38,6 +38,7 @@ mod restart;
 mod settings;
 mod slabs;
 mod stalls;
+mod tls;
 
 pub(crate) struct Check {
     /// The `subject` of the check's diagnoses, and the `rule` label of its alerts.
@@ -70,6 +71,7 @@ pub(crate) const CHECKS: [Check; CheckName::ALL.len()] = checks! {
     Commands:     load::commands,              Symptom, [Requests];
     Reload:       settings::reload,            Setting, [];
     Access:       settings::access,            Setting, [];
+    Tls:          tls::tls,                    Setting, [];
     Udp:          settings::udp,               Setting, [];
     Files:        clients::files,              Limit,   [Connections];
     Memory:       memory::memory,              Symptom, [Memory];

@@ -2,23 +2,14 @@
 
 use crate::diagnosis::Severity::{Critical, Note, Warning};
 use crate::diagnosis::fix::FixSetting::{
-    Certificate, Listen, LruPolicy, NoCrawler, NoEvictions, NoFlushAll, Threads, Tls, UdpPort,
-    UsersFile,
+    Certificate, Listen, LruPolicy, NoCrawler, NoEvictions, NoFlushAll, Threads, Tls, TlsMode,
+    UdpPort, UsersFile,
 };
 use crate::diagnosis::fix::{Fix, fix};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::duration_words;
 use crate::stats::recent::RecentCounter::StoreNoMemory;
 use crate::util::host_network::AddressScope;
-
-/// The settings that decide who can use the cache.
-const PROTECTIVE_SETTINGS: [&str; 5] = [
-    "auth-file",
-    "enable-sasl",
-    "enable-ssl",
-    "listen",
-    "ssl-verify-mode",
-];
 
 pub(super) fn reload(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if let Some(setup) = &metrics.larder.setup
@@ -27,24 +18,15 @@ pub(super) fn reload(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let parts = setup.failed_reload_parts.replace(',', ", ");
         report! { out, Warning; "the last reload failed for: {parts}";
         "the previous credentials or settings still apply, and the next start may fail";
-        "correct the error in the log (`journalctl -t larderd -p err`), then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container" }
+        "do what the log says (`journalctl -t larderd -p err`), then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container" }
     }
     let setup = metrics.larder.setup.as_ref();
     let Some(pending) = setup.and_then(|setup| setup.pending_settings.as_deref()) else {
         return;
     };
     let names = pending.replace(',', ", ");
-    let fix =
-        "run `systemctl restart larderd`, which empties a cache without persistence or replication";
-    if pending
-        .split(',')
-        .any(|name| PROTECTIVE_SETTINGS.contains(&name))
-    {
-        report! { out, Warning; "changed settings need a restart: {names}";
-        "until then, the server admits clients as before, so it may still be open to all of them"; fix }
-    } else {
-        report! { out, Note; "changed settings need a restart: {names}"; "the previous values still apply"; fix }
-    }
+    report! { out, Note; "changed settings need a restart: {names}"; "the previous values still apply";
+    "run `systemctl restart larderd`, which empties a cache without persistence or replication" }
 }
 
 pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
@@ -77,10 +59,21 @@ pub(super) fn access(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     } else {
         fix!(", with {} for TLS", Tls)
     };
-    let enable_tls = match metrics.larder.certificate {
-        Some(_) => fix!(
+    let mode = metrics
+        .larder
+        .setup
+        .as_ref()
+        .and_then(|it| it.tls_mode.as_deref());
+    let enable_tls = match mode {
+        Some("preferred") => fix!("set {} required, once all clients use TLS", TlsMode),
+        Some("required") => fix!(
             "remove the `notls:` address from {}, once no client uses it",
             Listen
+        ),
+        Some(_) => fix!(
+            "let the clients move to TLS: {} preferred {}=FILE,ssl_key=FILE",
+            TlsMode,
+            Certificate
         ),
         None => fix!("enable TLS: {} {}=FILE,ssl_key=FILE", Tls, Certificate),
     };

@@ -6,8 +6,10 @@
 use std::ops::{Index, IndexMut};
 
 use super::bandwidth::{ReplyGrowth, ReplyKeys};
+use super::client_certificates::ClientCertificateMetrics;
 use super::command_mix::CommandChange;
 use super::contention::{ContentionKeys, ContentionMetrics};
+use super::hosts::PlaintextMetrics;
 use super::pressure::PressureMetrics;
 use super::startup::StartupMetrics;
 use super::table::{Field, Sink, stats_table};
@@ -41,6 +43,8 @@ stats_table! {
         traffic: Option<KeyGroup> = "traffic:all:",
         flushes: Option<PrefixFlushes> = "flush:all:",
         contention: ContentionMetrics = "",
+        plaintext: Option<PlaintextMetrics> = "plaintext:",
+        client_certificates: Vec<ClientCertificateMetrics> = "client_certificate:",
     }
 
     struct TrafficStats {

@@ -4,13 +4,15 @@ use std::path::Path;
 
 use super::find;
 use crate::cluster::config_endpoint::NodeHealth;
+use crate::diagnosis::metrics::client_certificates::ClientCertificateMetrics;
 use crate::diagnosis::metrics::cluster::NodeMetrics;
-use crate::diagnosis::metrics::failures::FailureMetrics;
+use crate::diagnosis::metrics::failures::{FailureMetrics, KindMetrics};
 use crate::diagnosis::metrics::recent::EventCounts;
 use crate::diagnosis::metrics::setup::CertificateValidity;
 use crate::diagnosis::metrics::trends::HitRatioDrop;
 use crate::diagnosis::{Diagnosis, ServerMetrics, SlabClassMetrics};
 use crate::process_facts::ProcessInfo;
+use crate::stats::failures::FailureKind;
 use crate::stats::recent::RecentCounter::{
     ConnectionsRefused, Evictions, FlashWriteErrors, GetHits, LoginsFailed, SnapshotFailures,
     StoreNoMemory, TlsRefreshFailures,
@@ -84,12 +86,10 @@ fn metrics(alert: &str, value: f64) -> ServerMetrics {
         "LarderLoginFailures" => {
             metrics.events[LoginsFailed].recent = if value > 1.0 { 20 } else { 19 }
         }
-        "LarderCertificateEnds" => {
-            metrics.larder.certificate = Some(CertificateValidity {
-                starts: -730 * 86_400,
-                ends: count(86_400.0).cast_signed(),
-            })
+        "LarderCertificateEnds" | "LarderClientCertificateEnds" => {
+            return certificate_metrics(alert, count(86_400.0));
         }
+        "LarderHandshakesFail" => return tls_failure_metrics(count(1.0)),
         "LarderCertificateNotTaken" => metrics.events[TlsRefreshFailures] = recent(1.0),
         "LarderReloadFailed" => {
             let parts = if value > 0.0 { "users" } else { "none" };
@@ -115,6 +115,34 @@ fn metrics(alert: &str, value: f64) -> ServerMetrics {
         }
         other => return replication_metrics(other, count(1.0)),
     }
+    metrics
+}
+
+/// Like [`metrics`], for a certificate that expires in `left_s`.
+fn certificate_metrics(alert: &str, left_s: u64) -> ServerMetrics {
+    let validity = CertificateValidity {
+        starts: -730 * 86_400,
+        ends: left_s.cast_signed(),
+    };
+    let mut metrics = ServerMetrics::default();
+    if alert == "LarderCertificateEnds" {
+        metrics.larder.certificate = Some(validity);
+    } else {
+        metrics.client_certificates = vec![ClientCertificateMetrics {
+            validity,
+            ..ClientCertificateMetrics::default()
+        }];
+    }
+    metrics
+}
+
+fn tls_failure_metrics(count: u64) -> ServerMetrics {
+    let mut metrics = ServerMetrics::default();
+    metrics.failures.get_or_insert_default().kinds = vec![KindMetrics {
+        kind: FailureKind::Tls,
+        count,
+        ..KindMetrics::default()
+    }];
     metrics
 }
 

@@ -9,6 +9,7 @@ mod misses;
 mod pair;
 mod pressure;
 mod replication;
+mod tls;
 mod verdict;
 
 use super::Severity::{Critical, Fine, Note, Warning};

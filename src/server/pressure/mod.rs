@@ -237,15 +237,14 @@ impl<'a> PressureSampler<'a> {
             if client.accepted.above_limit {
                 return;
             }
-            let host = client.accepted.peer.map(|(ip, _)| ip);
+            let host = client.host();
             let age_s = now_s.saturating_sub(client.accepted.now_s);
             connection_counts.add(host, age_s, now_s.saturating_sub(client.active_s()));
         });
-        let openers = table.take_sampled_hosts();
         collector
             .lock()
             .connections
-            .record(&connection_counts, &openers, now_s);
+            .record(&connection_counts, now_s);
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The lock is held when a connection opens or closes, and while a few rows are copied for a reply. Requests need
 //! no lock: a worker writes only the [`ConnectionInfo`] of its own connections.
+//!
+//! A connection that closes leaves its counts for the table of hosts, see `diagnosis/metrics/hosts`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -15,24 +17,21 @@ use parking_lot::Mutex;
 
 use super::balance::Assignment;
 use crate::config::tls::ListenTls;
-use crate::diagnosis::metrics::pressure::connections::Host;
+use crate::diagnosis::metrics::client_certificates::{ClientCertificate, ClientCertificates};
+use crate::diagnosis::metrics::hosts::{Host, HostActivity, HostReading, IntervalCounts};
+use crate::diagnosis::metrics::setup::CertificateValidity;
+use crate::net::stream::Stream;
 use crate::session::{
     CURSOR_START, Choice, Chosen, ClientReport, CommandName, ConnState, Dialect, Killed, Peer,
-    SocketKind,
+    ReadingKind, SocketKind,
 };
 use crate::stats::Counter;
-use crate::stats::recent::ClientLoad;
 
 /// Number of sockets that one call to [`ConnectionTable::sockets`] reports, which takes a few dozen microseconds.
 const LISTED_PER_CALL: usize = 16;
 
 /// Number of sockets that a scan of the table examines each time it takes the lock.
 const SEARCHED_PER_LOCK: usize = 256;
-
-/// The host of one in this many new connections is recorded, up to a limit. The interval is a prime, so that it does
-/// not coincide with hosts that connect in turn.
-const HOST_SAMPLE_INTERVAL: u64 = 17;
-const HOST_SAMPLE_COUNT_MAX: usize = 64;
 
 /// The address that a socket is bound to.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -179,8 +178,11 @@ pub(crate) struct ConnectionInfo {
     /// The client has closed its side.
     pub(crate) ended: AtomicBool,
     pub(crate) requests: Counter,
-    /// The request count at the last [`ConnectionTable::measure_load`].
-    measured_requests: Counter,
+    /// What the table of hosts has already counted: these requests, and the connection itself.
+    counted_requests: AtomicU64,
+    is_counted: AtomicBool,
+    /// Whether the stream has TLS, which the listener does not tell.
+    is_secured: AtomicBool,
     pub(crate) bytes_read: Counter,
     pub(crate) bytes_written: Counter,
 }
@@ -261,7 +263,9 @@ impl ConnectionInfo {
             close_requested: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             requests: Counter::default(),
-            measured_requests: Counter::default(),
+            counted_requests: AtomicU64::new(0),
+            is_counted: AtomicBool::new(false),
+            is_secured: AtomicBool::new(false),
             bytes_read: Counter::default(),
             bytes_written: Counter::default(),
         }
@@ -279,6 +283,42 @@ impl ConnectionInfo {
 
     pub(crate) const fn is_remote(&self) -> bool {
         self.accepted.peer.is_some()
+    }
+
+    pub(crate) fn host(&self) -> Host {
+        Host::of_peer(self.accepted.peer)
+    }
+
+    /// Must be called when the stream gets TLS, before its first request.
+    pub(crate) fn mark_secured(&self) {
+        self.is_secured.store(true, Ordering::Relaxed);
+    }
+
+    fn is_secured(&self) -> bool {
+        self.is_secured.load(Ordering::Relaxed)
+    }
+
+    /// When the client last sent a request. A health check that only connects has sent none.
+    fn request_times(&self) -> HostActivity {
+        let mut activity = HostActivity::default();
+        if self.requests.get() > 0 {
+            activity.request_s = Some(self.active_s());
+            if self.is_remote() && !self.is_secured() {
+                activity.plaintext_request_s = activity.request_s;
+            }
+        }
+        activity
+    }
+
+    /// Returns what no earlier call has returned, even if a scan and the close of the connection coincide.
+    fn take_counts(&self) -> IntervalCounts {
+        let all = self.requests.get();
+        let requests = all.saturating_sub(self.counted_requests.fetch_max(all, Ordering::Relaxed));
+        IntervalCounts {
+            requests,
+            opened: (!self.is_counted.swap(true, Ordering::Relaxed)).into(),
+            busiest_connection: (requests, self.accepted.peer.map_or(0, |(_, port)| port)),
+        }
     }
 
     pub(crate) fn set_state(&self, state: PackedState) {
@@ -370,7 +410,7 @@ impl ConnectionInfo {
             listen_addr: self.listen_address(),
             worker: self.accepted.assignment.worker(),
             user,
-            tls: self.accepted.listener.tls.is_some(),
+            tls: self.is_secured(),
             protocol: match dialect {
                 Dialect::Auto => "negotiating",
                 Dialect::Text => "ascii",
@@ -441,8 +481,11 @@ struct TableRows {
     sockets: BTreeMap<i32, Arc<ConnectionInfo>>,
     /// Authenticated users by descriptor. Empty without a users file.
     users: HashMap<i32, Arc<str>>,
-    /// The hosts of some new connections. Short-lived connections are gone before a scan of the table sees them.
-    sampled_hosts: Vec<Host>,
+    /// The long-lived client certificates of the open connections, by descriptor.
+    certificates: BTreeMap<i32, Arc<ClientCertificate>>,
+    /// The connections that have closed since the last reading, and the certificates of the handshakes since then.
+    closed: HostReading,
+    presented: ClientCertificates,
 }
 
 impl ConnectionTable {
@@ -457,9 +500,6 @@ impl ConnectionTable {
         accepted: AcceptInfo,
     ) -> Arc<ConnectionInfo> {
         let id = self.count.fetch_add(1, Ordering::Relaxed) + 1;
-        if id.is_multiple_of(HOST_SAMPLE_INTERVAL) {
-            self.sample_host(accepted.peer.map(|(ip, _)| ip));
-        }
         let info =
             ConnectionInfo::new(id, descriptor, accepted, SocketKind::Client, ConnState::New);
         let info = Arc::new(info);
@@ -467,17 +507,22 @@ impl ConnectionTable {
         info
     }
 
-    #[cold]
-    fn sample_host(&self, host: Host) {
-        let hosts = &mut self.rows.lock().sampled_hosts;
-        if hosts.len() < HOST_SAMPLE_COUNT_MAX {
-            hosts.push(host);
+    /// Records the client's certificate, if it has one. Must be called when the handshake is complete.
+    pub(crate) fn note_certificate(&self, info: &ConnectionInfo, stream: &Stream, now_s: u32) {
+        let Some((subject, validity)) = stream.certificate_with_validity() else {
+            return;
+        };
+        let validity = CertificateValidity {
+            starts: validity.not_before_unix_s,
+            ends: validity.not_after_unix_s,
+        };
+        let certificate = ClientCertificate::new(&subject.to_string(), &validity, info.host());
+        let certificate = Arc::new(certificate);
+        let mut rows = self.rows.lock();
+        rows.presented.note_use(Arc::clone(&certificate), now_s);
+        if certificate.is_long_lived() {
+            rows.certificates.insert(info.descriptor, certificate);
         }
-    }
-
-    /// Returns the hosts of a sample of the clients that were accepted since the previous call.
-    pub(crate) fn take_sampled_hosts(&self) -> Vec<Host> {
-        std::mem::take(&mut self.rows.lock().sampled_hosts)
     }
 
     /// Number of clients accepted since startup.
@@ -505,8 +550,17 @@ impl ConnectionTable {
     /// Must be called before the descriptor is closed, because another connection may then reuse its number.
     pub(crate) fn remove(&self, descriptor: i32) {
         let mut rows = self.rows.lock();
-        rows.sockets.remove(&descriptor);
         rows.users.remove(&descriptor);
+        rows.certificates.remove(&descriptor);
+        if let Some(info) = rows.sockets.remove(&descriptor)
+            && info.kind == SocketKind::Client
+        {
+            let activity = HostActivity {
+                counts: info.take_counts(),
+                ..info.request_times()
+            };
+            rows.closed.add_closed(info.host(), activity);
+        }
     }
 
     pub(crate) fn find(&self, descriptor: i32) -> Option<Arc<ConnectionInfo>> {
@@ -597,40 +651,39 @@ impl ConnectionTable {
         chosen
     }
 
-    /// Measures the requests per client since the previous call. Scans the whole table, locking it for a few rows at a
-    /// time. Only one thread may call this.
-    pub(crate) fn measure_load(&self) -> ClientLoad {
-        let mut load = ClientLoad::default();
-        // Requests and connections by host, and the busiest connection.
-        let mut hosts: HashMap<Option<IpAddr>, (u64, u64)> = HashMap::new();
-        let mut busiest = (0, None);
+    /// Returns the open connections, and those that have closed since the previous call. Scans the whole table, locking
+    /// it for a few rows at a time.
+    pub(crate) fn read_hosts(&self, kind: ReadingKind) -> HostReading {
+        let mut reading = std::mem::take(&mut self.rows.lock().closed);
         self.for_each_client(|info, _| {
-            let requests = info.requests.get();
-            let gained = requests - info.measured_requests.get();
-            info.measured_requests.set(requests);
-            load.requests += gained;
-            let peer = info.accepted.peer.map(|(ip, _)| ip);
-            let host = hosts.entry(peer).or_default();
-            *host = (host.0 + gained, host.1 + 1);
-            if gained > busiest.0 {
-                busiest = (gained, Some(info));
+            let mut activity = info.request_times();
+            activity.open = 1;
+            activity.plaintext_open = activity.plaintext_request_s.is_some().into();
+            if kind == ReadingKind::EndOfInterval {
+                activity.counts = info.take_counts();
             }
+            reading.add_open(info.host(), activity);
         });
-        let name = |host: &Option<IpAddr>| host.map_or("unix".to_owned(), |ip| ip.to_string());
-        if let Some((host, (_, connections))) = hosts.iter().max_by_key(|(_, sums)| sums.1) {
-            (load.most_connected, load.most_connections) = (name(host), *connections);
+        reading
+    }
+
+    /// Returns the certificates that have been in use since the previous call, locking the table for a few at a time.
+    pub(crate) fn read_certificates(&self, now_s: u32) -> ClientCertificates {
+        let mut used = std::mem::take(&mut self.rows.lock().presented);
+        let mut after = CURSOR_START;
+        loop {
+            let rows = self.rows.lock();
+            let some = rows.certificates.range(after + 1..).take(SEARCHED_PER_LOCK);
+            let some: Vec<_> = some.map(|(fd, it)| (*fd, Arc::clone(it))).collect();
+            drop(rows);
+            if some.is_empty() {
+                return used;
+            }
+            for (descriptor, certificate) in some {
+                used.note_use(certificate, now_s);
+                after = descriptor;
+            }
         }
-        if let Some((host, (requests, _))) = hosts.iter().max_by_key(|(_, sums)| sums.0) {
-            (load.busiest, load.busiest_requests) = match busiest {
-                // Report the busiest single connection instead of the busiest host in two cases: all clients are on one
-                // host, or that connection sent more than half as many requests as the busiest host.
-                (most, Some(info)) if most * 2 > *requests || hosts.len() == 1 => {
-                    (info.address().trim_start_matches("tcp:").to_owned(), most)
-                }
-                _ => (name(host), *requests),
-            };
-        }
-        load
     }
 
     /// Scans the next rows after the cursor `after`, flags the clients that match `target` for closing, and calls

@@ -12,8 +12,9 @@ use crate::report::{List, lists};
 use crate::session::testing::TestServer;
 
 /// The `stats` groups that contain a list, each with the list and the prefix of its lines.
-const LISTS: [(&str, &List, &str); 11] = [
+const LISTS: [(&str, &List, &str); 12] = [
     ("clients", &lists::CLIENTS, "<id>:"),
+    ("hosts", &lists::HOSTS, "host:<n>:"),
     ("slow", &lists::SLOW_LOG, "<n>:"),
     ("threads", &lists::WORKERS, "<worker>:"),
     ("latency", &lists::LATENCY, "<command>:"),
@@ -64,7 +65,11 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "failed_reload_parts",
-                "what the last reload could not apply: `users`, `admin-token`, `certificates`, `settings` or `cluster`; otherwise `none`",
+                "what the last reload could not apply, or whose changed file is broken: `users`, `admin-token`, `certificates`, `settings` or `cluster`; otherwise `none`",
+            ),
+            (
+                "tls_mode",
+                "the setting `tls`: `off`, `preferred` or `required`",
             ),
             (
                 "pending_settings",

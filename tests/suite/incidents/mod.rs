@@ -7,6 +7,7 @@ mod clients;
 mod cluster;
 mod failures;
 mod fixes;
+mod hosts;
 mod key_migration;
 mod misses;
 mod mistakes;

@@ -1,11 +1,10 @@
-//! Who holds and opens the connections, whether their number is growing, and recent failures to accept.
+//! Who holds the connections, whether their number is growing, and recent failures to accept.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 
 use super::MEMORY_S;
+use crate::diagnosis::metrics::hosts::Host;
 use crate::diagnosis::metrics::table::stats_table;
-use crate::stats::top_k::TopK;
 use crate::stats::window::Window;
 
 stats_table! {
@@ -16,7 +15,7 @@ stats_table! {
         queue_overflows: u64,
         /// `None` without connections.
         top_host: Option<TopHost> = "",
-        /// The host that opens the most connections, and its share in a sample.
+        /// The host that opens the most connections, and its share.
         opener: Option<String>,
         opener_percent: Option<u64>,
     }
@@ -44,13 +43,6 @@ const GROWTH_INTERVALS: u32 = u64::BITS;
 
 /// Connections that were opened in fewer intervals than this are a pool that has started, and not a trend.
 const TREND_INTERVALS_MIN: u32 = 3;
-
-/// `None` stands for the clients of unix sockets.
-pub(crate) type Host = Option<IpAddr>;
-
-fn host_name(host: Host) -> String {
-    host.map_or_else(|| "unix".to_owned(), |ip| ip.to_string())
-}
 
 #[derive(Debug, Default)]
 struct HostConnections {
@@ -118,13 +110,7 @@ impl Connections {
         })
     }
 
-    /// `openers` are the hosts of a sample of the connections that were accepted since the last connection_counts.
-    pub(crate) fn record(
-        &mut self,
-        connection_counts: &ConnectionCounts,
-        openers: &[Host],
-        now_s: u32,
-    ) {
+    pub(crate) fn record(&mut self, connection_counts: &ConnectionCounts, now_s: u32) {
         let open = connection_counts.hosts.values().map(|host| host.open).sum();
         *self.counts.entry(now_s) = open;
         let fewest = self.counts.recent(now_s).map(|(_, count)| *count).min();
@@ -139,22 +125,16 @@ impl Connections {
             all_open: open,
             all_idle: connection_counts.hosts.values().map(|host| host.idle).sum(),
             growth,
-            address: host_name(*host),
+            address: host.to_string(),
             open: top.open,
             idle: top.idle,
         });
-        let mut hosts = TopK::<Host, (), 64>::default();
-        for host in openers {
-            hosts.add(host, 1);
-        }
-        if let Some(top) = hosts.top() {
-            self.connection_counts.opener = Some(host_name(top.name));
-            self.connection_counts.opener_percent = Some(100 * top.count / openers.len() as u64);
-        }
     }
 
-    pub(crate) fn report(&self, now_s: u32) -> ConnectionMetrics {
+    pub(crate) fn report(&self, top_opener: Option<(Host, u64)>, now_s: u32) -> ConnectionMetrics {
         ConnectionMetrics {
+            opener: top_opener.map(|(host, _)| host.to_string()),
+            opener_percent: top_opener.map(|(_, percent)| percent),
             descriptor_shortages: self.descriptor_shortages.count(now_s),
             queue_overflows: self.queue_overflows.count(now_s),
             ..self.connection_counts.clone()
@@ -172,12 +152,12 @@ mod tests {
         let mut pressure = Connections::default();
         for now_s in (0..=end_s).step_by(10) {
             let mut connection_counts = ConnectionCounts::default();
-            connection_counts.add(None, now_s, 0);
+            connection_counts.add(Host::Unix, now_s, 0);
             for age_s in opened_s.iter().filter_map(|at_s| now_s.checked_sub(*at_s)) {
-                connection_counts.add(Some([192, 0, 2, 7].into()), age_s, age_s);
+                connection_counts.add(Host::Ip([192, 0, 2, 7].into()), age_s, age_s);
             }
             assert!(pressure.needs_census(1, now_s));
-            pressure.record(&connection_counts, &[], now_s);
+            pressure.record(&connection_counts, now_s);
             assert!(!pressure.needs_census(1000, now_s));
         }
         pressure.connection_counts.top_host.expect("connections")

@@ -6,7 +6,7 @@
 use crate::VERSION;
 use crate::report::units;
 use crate::session::flash::tier::FlashTotals;
-use crate::session::{ServerStats, Shared};
+use crate::session::{ReadingKind, ServerStats, Shared};
 use crate::stats::Totals;
 use crate::stats::events::{EventKind, EventLog};
 use crate::stats::failures::failed_requests;
@@ -15,6 +15,10 @@ use crate::stats::latency::LatencyCommand;
 use crate::stats::recent::{ByCounter, RecentCounter, RecentCounts};
 use crate::store::StoreTotals;
 use crate::time::Now;
+
+/// Up to this many connections are scanned in every second with requests, so that an operator sees a new host at once.
+/// More are scanned every ten seconds.
+const QUICK_SCAN_COUNT_MAX: u64 = 1000;
 
 /// A snapshot of the counters and gauges of all workers.
 struct ServerReading {
@@ -208,12 +212,31 @@ impl Shared {
         });
     }
 
-    /// Finds the busiest clients. Must be called once a second, and not from a worker, because it visits every client.
+    /// Updates the hosts and their certificates. Must be called once a second, and not from a worker, because it visits
+    /// every client.
     pub fn record_clients(&self) {
         let _alone = self.measuring_clients.lock();
-        if self.recent.lock().needs_clients() {
-            let load = self.server.client_load();
+        let now = self.clock.now();
+        let recent = self.recent.lock();
+        let ends_interval = recent.needs_clients();
+        let has_new_requests = recent.has_new_requests();
+        let (interval_s, requests) = recent.since_clients();
+        drop(recent);
+        if ends_interval {
+            let reading = self.server.read_hosts(ReadingKind::EndOfInterval);
+            let mut collector = self.collector.lock();
+            let hosts = &mut collector.hosts;
+            let load = hosts.end_interval(reading, requests, interval_s, now.uptime_s);
+            drop(collector);
             self.recent.lock().record_clients(load);
+        } else if has_new_requests && self.server.stats().curr_connections <= QUICK_SCAN_COUNT_MAX {
+            let reading = self.server.read_hosts(ReadingKind::WithinInterval);
+            self.collector.lock().hosts.record(reading);
+        } else {
+            return;
         }
+        let used = self.server.read_certificates(now);
+        let certificates = &mut self.collector.lock().client_certificates;
+        certificates.record(used, now.uptime_s);
     }
 }

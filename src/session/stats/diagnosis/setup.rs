@@ -49,6 +49,7 @@ pub(crate) fn setup(shared: &Shared, config: &Config) -> SetupStats {
         configured_maxbytes: configured.store.memory_limit,
         advisable_maxbytes: Some(config.advisable_limit(usable_memory("self"))),
         needed_open_files: *shared.settings.needed_open_files.lock(),
+        tls_mode: Some(config.tls.mode.name().to_owned()),
         exposed_address: host.unwrap_or(NONE).to_owned(),
         exposure,
         exposed_udp_port: udp.map(|udp| udp.port.unwrap_or(0)),

@@ -87,7 +87,7 @@ cases! {
     authentication: "-l 0.0.0.0:PORT", nothing, nothing;
         "require authentication (-Y FILE" => Configure("-l 0.0.0.0:PORT; -Y DIR/users");
     encryption: "-l 0.0.0.0:PORT; -Y DIR/users", nothing, nothing;
-        "enable TLS: -Z" => Configure("-l 0.0.0.0:PORT; -Y DIR/users; -Z; -o TLS_FILES");
+        "move to TLS: --tls preferred" => Configure("-l 0.0.0.0:PORT; -Y DIR/users; -Z; -o TLS_FILES");
     a_permission: "-Y DIR/users; user app +@write", nothing, gets_of_a_user;
         "grant the user the command" => Permit("user app +@read +@write");
     a_higher_rate: "-Y DIR/users; user app +@read rate=1", nothing, gets_of_a_user;
