@@ -53,6 +53,15 @@ larderd | memcached)
 		${MEMCACHED_MAX_ITEM_SIZE:+-I "$MEMCACHED_MAX_ITEM_SIZE"} \
 		${MEMCACHED_THREADS:+-t "$MEMCACHED_THREADS"} \
 		$MEMCACHED_EXTRA_FLAGS "$@"
+	# The `-l *` of the image's larderd.conf is only a default, which must not contradict -s. A port that the user asks
+	# for still does.
+	case " $* ${LARDER_LISTEN:+-l} ${LARDER_UNIX_SOCKET:+-s}" in
+	*' -l'* | *' --listen'[\ =]*) ;;
+	*' -s'* | *' --unix-socket'*)
+		# Kubernetes sets LARDER_PORT to a URL for a service named larder.
+		case $LARDER_PORT in '' | *://*) export LARDER_PORT=0 ;; esac
+		;;
+	esac
 	;;
 esac
 exec -a "${argv0:-$1}" "$@"

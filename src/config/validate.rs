@@ -48,7 +48,7 @@ fn check_replication(config: &Config) -> Result<(), String> {
             "cannot be combined with -o ext_path, because values on flash are not replicated; remove one of them"
         }
         _ if is_pair && config.tcp_port == 0 => {
-            "the other node needs a TCP port to connect to; set one with -p"
+            "the other node needs a TCP port to connect to; set one with -p, and name a Unix socket in -l instead of -s"
         }
         _ if config.drop_privileges => {
             "needs outgoing connections, which -o drop_privileges blocks; remove one of them"
@@ -272,11 +272,6 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
         (
             config.tcp_port == 0 && config.udp_port == 0 && config.unix_socket.is_none(),
             "-p 0: no listener is enabled; set a TCP port (-p), a UDP port (-U) or a Unix socket (-s)",
-        ),
-        (
-            config.tcp_port != 0 && config.unix_socket.is_some(),
-            "-s: clients can also connect by TCP, where the file mode of the socket (-a) does not protect the cache; -p 0 \
-             disables TCP",
         ),
         (
             config.tcp_port == 0 && tls.is_enabled() && config.unix_socket.is_some(),

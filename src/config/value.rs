@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use super::tls::ListenTls;
 use super::{BindingProtocol, LISTEN_DEFAULT, Listen};
@@ -191,20 +192,27 @@ pub fn text(text: &str) -> Result<&str> {
     or_expected(text, "a value that is not empty")
 }
 
-/// Addresses separated by commas, each `[PREFIX:]...HOST[:PORT]`, or a port on the default addresses.
-pub fn listen(text: &str) -> Result<Vec<Listen>> {
+/// Addresses separated by commas, each `[PREFIX:]...HOST[:PORT]`, a port on the default addresses, or the path of a Unix
+/// socket. Returns the paths separately.
+pub fn listen(text: &str) -> Result<(Vec<Listen>, Vec<PathBuf>)> {
     let mut all = Vec::new();
+    let mut paths = Vec::new();
     // Allow a trailing comma, as memcached does. It occurs in `-l 127.0.0.1, 10.0.0.5`, where the space makes the
     // second address a separate argument.
     let text = text
         .strip_suffix(',')
         .filter(|text| !text.is_empty())
         .unwrap_or(text);
-    for one in text.split(',') {
-        if one.trim().contains(char::is_whitespace) {
+    for one in text.split(',').map(str::trim) {
+        // A slash alone does not make a path, because `10.0.0.0/8` is a common mistake.
+        if one.starts_with('/') || one.starts_with("./") {
+            paths.push(PathBuf::from(one));
+            continue;
+        }
+        if one.contains(char::is_whitespace) {
             return expected("comma-separated addresses, with no spaces in an address");
         }
-        let listen = listen_one(one.trim())?;
+        let listen = listen_one(one)?;
         if listen.host.is_empty() {
             all.extend(LISTEN_DEFAULT.map(|host| Listen {
                 host: host.to_owned(),
@@ -214,7 +222,7 @@ pub fn listen(text: &str) -> Result<Vec<Listen>> {
             all.push(listen);
         }
     }
-    Ok(all)
+    Ok((all, paths))
 }
 
 fn listen_one(text: &str) -> Result<Listen> {

@@ -228,7 +228,7 @@ fn guests_are_served_only_at_the_listed_listener() {
     let users = text_file("root:root\nuser *@unix +@read ~public:*\n");
     let flags = flags(&users);
     let mut both: Vec<&str> = flags.iter().map(String::as_str).collect();
-    both.extend(["-s", "FOLDER/socket", "-l", "127.0.0.1", "-p", "-1"]);
+    both.extend(["-l", "FOLDER/socket,127.0.0.1", "-p", "-1"]);
     let server = Server::start_bare(&both);
     let mut guest = Client::unix(&server.socket());
     guest.ask("get public:x\r\n", "END\r\n");

@@ -51,7 +51,7 @@ fn a_stale_socket_file_is_replaced() {
     drop(std::os::unix::net::UnixListener::bind(&path).expect("a socket"));
     assert!(path.exists());
     let name = path.to_string_lossy().into_owned();
-    let server = Server::start(&["-s", &name]);
+    let server = Server::start(&["-l", &name]);
     Client::unix(&path).sync();
     drop(server);
 }

@@ -399,7 +399,7 @@ fn a_unix_socket_path_of_maximum_length_is_shown_in_full() {
     let start = folder.path().display().to_string();
     // The limit of Linux is 108 bytes with the NUL.
     let path = format!("{start}/{}", "s".repeat(107 - start.len() - 1));
-    let server = Server::start_bare(&["-s", &path, "-p", "-1", "-l", "127.0.0.1"]);
+    let server = Server::start_bare(&["-l", &path, "-p", "-1", "-l", "127.0.0.1"]);
     let path = Path::new(&path);
     assert!(wait_until(|| path.exists()));
     let mut client = Client::unix(path);

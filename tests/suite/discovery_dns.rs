@@ -457,7 +457,7 @@ fn a_name_whose_lookup_fails_is_listed_without_an_address() {
     let mount = format!("mount --bind {} /etc/resolv.conf", settings.display());
     let enter = format!("set -- ip netns exec {name} sh -c '{mount}; exec \"$@\"' sh \"$@\"");
     let list = list.display().to_string();
-    let words = ["--cluster-dns-interval=1", "-v", "-s", "FOLDER/socket"];
+    let words = ["--cluster-dns-interval=1", "-v", "-l", "FOLDER/socket"];
     let server = Server::start_after(
         &enter,
         &[&["--cluster-dns-names", &list], &words[..]].concat(),

@@ -198,7 +198,7 @@ fn a_stored_unix_socket_is_reused_unless_its_mode_changes() {
     let manager = Supervisor::new();
     let path = manager.path("socket");
     let flags = [
-        "-s",
+        "-l",
         &path,
         "-l",
         "127.0.0.1",
@@ -406,7 +406,7 @@ fn without_a_service_manager_listeners_are_not_kept() {
         "-l127.0.0.1",
         "-p-1",
         "--keep-listeners",
-        "-s",
+        "-l",
         "FOLDER/unix",
     ]);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");

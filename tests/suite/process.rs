@@ -154,7 +154,7 @@ fn signals_at_the_same_time_are_one() {
 
 #[test]
 fn an_address_in_use_has_its_own_exit_code() {
-    let server = Server::start(&["-s", "FOLDER/socket"]);
+    let server = Server::start(&["-l", "FOLDER/socket"]);
     let (port, socket) = (server.address().port().to_string(), server.socket());
     let admin = format!("127.0.0.1:{port}");
     for (flags, code) in [

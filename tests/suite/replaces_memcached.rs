@@ -121,10 +121,9 @@ fn a_socket_in_a_file_of_memcached_is_the_only_listener() {
     larder_test_support::long_running!();
     let text = "-p 11311\n-l 127.0.0.1\n-U 11311\n-s /nonexistent/socket\n";
     for name in ["memcached.conf", "memcached_two.conf"] {
-        let (values, log) = settings(name, text, &[]);
+        let (values, _) = settings(name, text, &[]);
         assert!(values.contains(&"port 0".to_owned()), "{values:?}");
         assert!(values.contains(&"udp-port 0".to_owned()), "{values:?}");
-        assert!(log.contains("the socket is the only listener"), "{log}");
     }
     // These are settings of larderd.
     for (name, more) in [
@@ -134,8 +133,11 @@ fn a_socket_in_a_file_of_memcached_is_the_only_listener() {
         ("memcached.conf", &["-p", "11311"]),
     ] {
         let (values, log) = settings(name, text, more);
-        assert!(values.contains(&"port 11311".to_owned()), "{values:?}");
-        assert!(log.contains("-p 0 disables TCP"), "{log}");
+        assert_eq!(values, [""; 0]);
+        assert!(
+            log.contains("`listen /nonexistent/socket,127.0.0.1`"),
+            "{log}"
+        );
     }
 }
 

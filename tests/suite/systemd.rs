@@ -323,7 +323,7 @@ fn conflicts_between_activated_sockets_and_settings_are_reported() {
     let again = || port().0;
     refused(&["-p", "0"], socket, &["socket web", "-p 0"]);
     refused(&["-d"], again(), &["-d", "service manager"]);
-    refused(&["-s", "/nowhere", "-p", "1"], again(), &["-s /nowhere"]);
+    refused(&["-l", "/nowhere,1"], again(), &["-s /nowhere"]);
     let tagged = ["-l", "tag[x]:127.0.0.1:1"];
     refused(&tagged, again(), &["tag[x]:127.0.0.1:1"]);
     let file = tempfile::tempfile().expect("a file");

@@ -1,6 +1,6 @@
 //! Settings of listeners and connections.
 
-use super::{INT_MAX, ROW, Setting, SettingKind, stat, stat_as, stat_or};
+use super::{INT_MAX, ROW, Setting, SettingKind, stat, stat_as};
 use crate::config::value::{self, Result, join};
 use crate::config::{BindingProtocol, LISTEN_DEFAULT};
 
@@ -15,17 +15,28 @@ pub(super) const ROWS: &[Setting] = &[
         name: "listen",
         short: Some('l'),
         kind: SettingKind::Value("ADDRESS,..."),
-        help: "Addresses to listen on: HOST, HOST:PORT, [IPV6]:PORT, PORT, or * for all interfaces. Can be repeated. \
+        help: "Addresses to listen on: HOST, HOST:PORT, [IPV6]:PORT, PORT, * for all interfaces, or the path of one \
+               Unix socket, which begins with `/` or `./`. Can be repeated. \
                Unlike memcached, larderd listens only on loopback by default, so that a cache without authentication \
-               is not exposed by accident. An address can have prefixes that set its protocol (`proto[ascii]:`, \
+               is not exposed by accident. A TCP address can have prefixes that set its protocol (`proto[ascii]:`, \
                `proto[binary]:`, `proto[auto]:`), label its connections (`tag[NAME]:`) or override -Z (`notls:`, \
                `btls:`, `mtls:`).",
         apply: |config, value| {
-            config.listen.extend(value::listen(value)?);
+            let (addresses, paths) = value::listen(value)?;
+            config.listen.extend(addresses);
+            config.listen_paths.extend(paths);
             Ok(())
         },
-        clear: Some(|config| config.listen.clear()),
-        show: |config| join(&config.listen, ","),
+        clear: Some(|config| {
+            config.listen.clear();
+            config.listen_paths.clear();
+        }),
+        show: |config| {
+            let paths = config.listen_paths.iter();
+            let mut all: Vec<String> = paths.map(|path| path.display().to_string()).collect();
+            all.extend(config.listen.iter().map(ToString::to_string));
+            all.join(",")
+        },
         default: Some("127.0.0.1,::1"),
         stat: stat_as("inter", |config| {
             let all = join(&config.listen, ",");
@@ -64,10 +75,22 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "unix-socket",
         short: Some('s'),
-        help: "Path of a Unix socket to listen on. It disables TCP unless you also give -p or -l. In memcached, -s \
-               always disables TCP and UDP. larderd does the same if it is started under the name memcached, or if the \
-               options come from a memcached file such as memcached.conf.",
-        stat: stat_or("domain_socket", "NULL"),
+        help: "Listen only on this Unix socket, without TCP and UDP. To open a port as well, give the path to -l \
+               instead, as in `-l /run/larder/socket,127.0.0.1`. Beside -s, the options -p, -l and -U are an error, \
+               unless the port is 0. In memcached's own files, such as memcached.conf, and if larderd is started \
+               under the name memcached, they are ignored.",
+        // A socket of `-l` is shown there.
+        show: |config| {
+            if config.listen_paths.is_empty() {
+                value::show_text(config.unix_socket.as_ref())
+            } else {
+                String::new()
+            }
+        },
+        stat: stat_as("domain_socket", |config| match &config.unix_socket {
+            Some(path) => path.display().to_string(),
+            None => "NULL".to_owned(),
+        }),
         ..text!("FILE", unix_socket)
     },
     Setting {

@@ -163,7 +163,7 @@ fn a_batch_that_runs_ahead_blocks_nobody_while_the_pool_is_full() {
 #[test]
 fn spare_memory_keeps_the_values_of_slow_readers() {
     let flags = "ext_page_size=2,ext_item_age=0,ext_recache_rate=0,ext_path=FOLDER/flash:32m";
-    let server = Server::start(&["-t", "2", "-s", "FOLDER/socket", "-o", flags]);
+    let server = Server::start(&["-t", "2", "-l", "FOLDER/socket", "-o", flags]);
     let mut client = connect(&server);
     store(&mut client, 0..1, |_| LARGE);
     let slow: Vec<Client> = (0..20).map(|_| stall(&server, "0")).collect();

@@ -887,6 +887,34 @@ fn the_image_accepts_options_or_a_command() {
 }
 
 #[test]
+fn a_socket_replaces_the_default_address_of_the_image() {
+    let links = tempfile::tempdir().expect("a directory");
+    let path = image_path(links.path());
+    for (arguments, answer) in [
+        ("-s /x", "\nport 0 "),
+        ("larderd --unix-socket=/x", "\nport 0 "),
+        ("memcached -s /x -p 5 -l ::1", "\nport 0 "),
+        ("-l /x,*", "\nport 11211 "),
+        ("-s /x -p 5", "`--listen /x,*`"),
+        ("-s /x -l ::1", "`--listen /x,::1`"),
+    ] {
+        let mut command = Command::new(packaging().join("docker/docker-entrypoint.sh"));
+        command.args(arguments.split(' ')).arg("--print-config");
+        command.env("LARDER_CONFIG", packaging().join("docker/larderd.conf"));
+        let (_, output) = run(command.env("PATH", &path), "");
+        assert!(output.contains(answer), "{arguments}: {output}");
+    }
+}
+
+#[test]
+fn the_chart_refuses_a_socket_that_would_close_the_port() {
+    needs!("helm");
+    let error = render(&["extraArgs={-s,/x}"]).expect_err("a refusal");
+    assert!(error.contains("--listen=PATH,*"), "{error}");
+    manifests(&["extraArgs={-S,--slab-growth-factor=1.1}"]);
+}
+
+#[test]
 fn the_image_accepts_the_variables_of_bitnami() {
     let folder = tempfile::tempdir().expect("a folder");
     let programs = Path::new(env!("CARGO_BIN_EXE_larderd")).parent();

@@ -61,13 +61,13 @@ fn files_that_startup_cannot_use_are_errors() {
     write(&directory.join("text"), "Not larderd's file.\n", 0o600);
     symlink(directory.join("text"), directory.join("link")).expect("a link");
     symlink(directory, directory.join("same")).expect("a link");
-    let long_socket = format!("-s DIR/{}", "x".repeat(110));
+    let long_socket = format!("-l DIR/{}", "x".repeat(110));
     for (words, cause) in [
         ("--snapshot DIR/missing/file", "No such file"),
         ("-e DIR/missing/file", "No such file"),
         ("--cluster-state DIR/missing/file", "No such file"),
         ("-o ext_path=DIR/missing/file:64m", "No such file"),
-        ("-s DIR/missing/file", "No such file"),
+        ("-l DIR/missing/file", "No such file"),
         ("--admin DIR/missing/file", "No such file"),
         ("--cluster-state DIR/text/file", "Not a directory"),
         ("--snapshot DIR", "not a regular file"),
@@ -76,7 +76,7 @@ fn files_that_startup_cannot_use_are_errors() {
         ("--snapshot DIR/text", "has not written"),
         ("-e DIR/text", "has not written"),
         ("-o ext_path=DIR/text:64m", "has not written"),
-        ("-s DIR/text", "not a socket"),
+        ("-l DIR/text", "not a socket"),
         (&long_socket, "too long"),
         ("-e DIR/one -o ext_path=DIR/same/one:64m", "a file each"),
     ] {
@@ -96,7 +96,7 @@ fn listeners_that_block_each_other_are_errors() {
         ("-l 127.0.0.1,0.0.0.0", "overlaps 127.0.0.1"),
         ("-l 127.0.0.1,proto[ascii]:127.0.0.1", "overlaps 127.0.0.1"),
         (&format!("--admin {port}"), "listens there too"),
-        ("-s DIR/socket --admin DIR/socket", "listens there too"),
+        ("-l DIR/socket --admin DIR/socket", "listens there too"),
     ] {
         let words = format!("-u root -p {port} {words}");
         assert_both_fail(directory.path(), &words, cause);
@@ -189,7 +189,7 @@ fn the_files_of_a_running_daemon_are_valid_and_stay_untouched() {
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();
     let words = "-u root -t 1 -e DIR/memory --snapshot DIR/snapshot -o ext_path=DIR/flash:64m \
-                 --cluster-state DIR/state -s DIR/socket --admin DIR/admin -P DIR/pid";
+                 --cluster-state DIR/state -l DIR/socket --admin DIR/admin -P DIR/pid";
     let check = format!("{words} -l 127.0.0.1 --check-config");
     assert_eq!(larderd(directory, &check).stdout, VALID);
     assert_eq!(fs::read_dir(directory).expect("a directory").count(), 0);

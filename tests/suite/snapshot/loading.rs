@@ -105,7 +105,7 @@ fn late_write(key: &str) -> String {
 fn an_abandoned_write_does_not_undo_a_later_delete() {
     needs!("strace");
     let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&["-s", "FOLDER/socket"]);
+    let server = node.begin_load(&["-l", "FOLDER/socket"]);
     let mut pooled = node.send("mn\r\n");
     drop(node.send(late_write("tcp")));
     Client::unix(&server.socket()).send(late_write("unix"));
@@ -168,7 +168,7 @@ fn unfinished_clients_do_not_block_the_queue_and_continue_later() {
 fn an_abandoned_write_does_not_undo_a_delete_over_an_older_connection() {
     needs!("strace");
     let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&["-c", "40", "-s", "FOLDER/socket"]);
+    let server = node.begin_load(&["-c", "40", "-l", "FOLDER/socket"]);
     let mut pooled = node.connect();
     // The abandoned connections exceed the limit.
     for _ in 0..100 {
@@ -303,7 +303,7 @@ fn with_the_switch_connections_are_refused_and_datagrams_discarded() {
     needs!("strace");
     let Some(node) = Node::new() else { return };
     let port = node.address.port().to_string();
-    let server = node.begin_load(&[LATE, "-s", "FOLDER/socket", "-U", &port]);
+    let server = node.begin_load(&[LATE, "-l", "FOLDER/socket", "-U", &port]);
     assert!(TcpStream::connect(node.address).is_err());
     assert!(UnixStream::connect(server.socket()).is_err());
     let udp = UdpSocket::bind("127.0.0.1:0").expect("a socket");

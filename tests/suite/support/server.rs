@@ -253,7 +253,7 @@ os.execv(sys.argv[1], sys.argv[1:])
         self.folder.path()
     }
 
-    /// Unix socket of a server started with `-s FOLDER/socket`.
+    /// Unix socket of a server started with `-s FOLDER/socket`, or with `-l FOLDER/socket` beside its port.
     pub(crate) fn socket(&self) -> PathBuf {
         self.folder.path().join("socket")
     }

@@ -239,7 +239,7 @@ fn run_process(
     let (mut server, tcp) = if let Some(authority) = &authority {
         Server::start_with_tls_port(authority, &flags)
     } else {
-        flags.extend(["-s", "FOLDER/socket", "-U", "-1"]);
+        flags.extend(["-l", "FOLDER/socket", "-U", "-1"]);
         let server = Server::start(&flags);
         let address = server.address();
         (server, address)

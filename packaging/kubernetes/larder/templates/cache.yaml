@@ -5,6 +5,10 @@
 {{- $isPair := .Values.pair | default false }}
 {{- $persistence := .Values.persistence | default dict }}
 {{- include "larder.checkPersistence" . }}
+{{- /* The probes use the admin port, so a pod without the cache's port would look ready. */}}
+{{- if regexMatch "(^| )(-s|--unix-socket)" (join " " .Values.extraArgs) }}
+{{- fail "-s in extraArgs would close the TCP port: replace it with --listen=PATH,*" }}
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
