@@ -18,7 +18,7 @@ use crate::support::{Authority, Client, Server, path_text, text_file};
 const DENIED: &str = "CLIENT_ERROR permission denied\r\n";
 const UNAUTHENTICATED: &str = "CLIENT_ERROR unauthenticated\r\n";
 
-const USERS: &str = "root:root\napp:pw\nuser app +@read ~app1:*\n";
+const USERS: &str = "root:root\nuser root +@all\napp:pw\nuser app +@read ~app1:*\n";
 
 fn flags(users: &tempfile::NamedTempFile) -> Vec<String> {
     let path = path_text(users.path());
@@ -152,7 +152,7 @@ fn permissions_apply_on_every_transport_and_protocol() {
 
 #[test]
 fn flush_all_of_a_user_with_prefixes_deletes_the_items_of_these_prefixes() {
-    let users = "root:root\nshop:pw\nuser shop +@read +@write ~shop:* ~tax:*\n\
+    let users = "root:root\nuser root +@all\nshop:pw\nuser shop +@read +@write ~shop:* ~tax:*\n\
                  reader:pw\nuser reader +@read +@admin ~shop:*\n";
     let users = text_file(users);
     let server = start(&users, &[]);
@@ -187,7 +187,7 @@ fn flush_all_of_a_user_with_prefixes_deletes_the_items_of_these_prefixes() {
 
 #[test]
 fn a_reloaded_users_file_applies_to_connected_clients() {
-    let users = text_file("root:root\napp:pw\nspy:pw\n");
+    let users = text_file("root:root\nuser root +@all\napp:pw\nspy:pw\n");
     let server = start(&users, &[]);
     let mut root = server.connect();
     log_in(&mut root, "root", "root");
@@ -204,7 +204,7 @@ fn a_reloaded_users_file_applies_to_connected_clients() {
     reload(
         &server,
         &users,
-        "root:root\napp:pw\nuser app +@read ~app1:*\nspy:pw\nuser spy +@read\n",
+        "root:root\nuser root +@all\napp:pw\nuser app +@read ~app1:*\nspy:pw\nuser spy +@read\n",
     );
     app.ask("set app1:x 0 0 1\r\ny\r\n", DENIED);
     app.ask("get app1:x\r\n", "VALUE app1:x 0 1\r\nx\r\nEND\r\n");
@@ -214,7 +214,7 @@ fn a_reloaded_users_file_applies_to_connected_clients() {
     root.ask("set secret 0 0 1\r\ny\r\n", "STORED\r\n");
     watcher.expect_close();
 
-    reload(&server, &users, "root:root\napp:other\n");
+    reload(&server, &users, "root:root\nuser root +@all\napp:other\n");
     app.send("get app1:x\r\n");
     app.expect_close();
     packets.send(Packet::new(GET, "app1:x").bytes(1));
@@ -225,7 +225,7 @@ fn a_reloaded_users_file_applies_to_connected_clients() {
 
 #[test]
 fn guests_are_served_only_at_the_listed_listener() {
-    let users = text_file("root:root\nuser *@unix +@read ~public:*\n");
+    let users = text_file("root:root\nuser root +@all\nuser *@unix +@read ~public:*\n");
     let flags = flags(&users);
     let mut both: Vec<&str> = flags.iter().map(String::as_str).collect();
     both.extend(["-l", "FOLDER/socket,127.0.0.1", "-p", "-1"]);
@@ -240,7 +240,7 @@ fn guests_are_served_only_at_the_listed_listener() {
     reload(
         &server,
         &users,
-        &format!("root:root\nuser *@{address} +@read ~public:*\n"),
+        &format!("root:root\nuser root +@all\nuser *@{address} +@read ~public:*\n"),
     );
     Client::tcp(address).ask("get public:x\r\n", "END\r\n");
     Client::unix(&server.socket()).ask("get public:x\r\n", UNAUTHENTICATED);
@@ -254,7 +254,7 @@ fn guests_are_served_only_at_the_listed_listener() {
 
 #[test]
 fn the_connection_quota_of_a_user_covers_all_workers() {
-    let users = text_file("root:root\napp:pw\nuser app +@all conns=3\n");
+    let users = text_file("root:root\nuser root +@all\napp:pw\nuser app +@all conns=3\n");
     let server = start(&users, &["-t", "2"]);
     let mut connected: Vec<Client> = Vec::new();
     for _ in 0..3 {
@@ -303,7 +303,7 @@ fn only_a_listed_client_certificate_is_a_login() {
     for name in ["app", "other", "Example, Inc."] {
         authority.sign(name);
     }
-    let text = "root:root\nuser app +@read ~app1:*\ncert app CN=app\n\
+    let text = "root:root\nuser root +@all\nuser app +@read ~app1:*\ncert app CN=app\n\
                 user comma +@read ~app2:*\ncert comma CN=Example\\, Inc.\n";
     let users = text_file(text);
     let words = format!("{},ssl_verify_mode=1", authority.words());
@@ -327,7 +327,7 @@ fn only_a_listed_client_certificate_is_a_login() {
     let mut reply = [0; 24];
     packets.read_exact(&mut reply).expect("a reply");
     assert_eq!(reply[6..8], [0, 0]);
-    reload(&server, &users, "root:root\n");
+    reload(&server, &users, "root:root\nuser root +@all\n");
     app.write_all(b"get app1:x\r\n").expect("a peer");
     let mut rest = Vec::new();
     let _closed = app.read_to_end(&mut rest);

@@ -172,7 +172,7 @@ fn the_login_timeout_does_not_apply_to_users_and_guests() {
     let mut unfinished = server.connect();
     unfinished.ask("get a\r\n", "CLIENT_ERROR unauthenticated\r\n");
     unfinished.send("set _ 0 0 7\r\n");
-    reload(&server, &users, "foo:bar\nuser * +@read\n");
+    reload(&server, &users, "foo:bar\nuser foo +@all\nuser * +@read\n");
     let mut guest = server.connect();
     admin.await_stat("curr_connections", |count| count == 4);
     admin.ask("debugtime 11\r\n", "OK\r\n");
@@ -485,7 +485,7 @@ fn unreadable_secrets_stop_the_start() {
 #[test]
 fn an_anonymous_client_counts_only_for_the_line_that_admitted_it() {
     let [closed, open] = [(); 2].map(|()| server::free_port());
-    let rest = "foo:bar\nuser *@unix +@all\n";
+    let rest = "foo:bar\nuser foo +@all\nuser *@unix +@all\n";
     let users = text_file(&format!("{rest}user *@:{open} +@all\n"));
     let listen = format!("-l127.0.0.1:{closed},127.0.0.1:{open}");
     let server = Server::start_bare(&[&listen, "-Y", path_text(users.path())]);

@@ -118,7 +118,7 @@ fn no_password_is_sent_to_a_server_without_login() {
 fn a_given_user_logs_in_even_if_guests_are_allowed() {
     let files = Files::new();
     let users = files.path("users");
-    fs::write(&users, "ann:secret\nuser * +@read\n").expect("a file");
+    fs::write(&users, "ann:secret\nuser ann +@all\nuser * +@read\n").expect("a file");
     let right = files.path("password");
     let set = ["--user", "ann", "--password-file", &right, "set", "k", "v"];
     let server = Server::start(&["-S", "-Y", &users]);

@@ -244,7 +244,7 @@ fn a_reload_raises_the_item_size_limit_and_restarts_keep_all_items() {
 fn no_small_value_is_compressed_while_users_are_limited_to_prefixes() {
     let (all, limited) = (
         "app:secret\n",
-        "app:secret\nguest:word\nuser guest +@read ~guest:*\n",
+        "app:secret\nuser app +@all\nguest:word\nuser guest +@read ~guest:*\n",
     );
     let users = text_file(limited);
     let server = Server::start(&[&MEMORY[..], &["-v", "-Y", path_text(users.path())]].concat());

@@ -134,7 +134,7 @@ fn more_values_than_are_read_at_once_are_all_found() {
 
 #[test]
 fn denied_requests_read_nothing_from_flash() {
-    let users = text_file("root:root\napp:pw\nuser app +@read ~key1*\n");
+    let users = text_file("root:root\nuser root +@all\napp:pw\nuser app +@read ~key1*\n");
     let server = Server::start(&["-o", FLAGS, "-Y", path_text(users.path())]);
     let mut root = server.connect();
     log_in(&mut root, "root", "root");

@@ -250,7 +250,10 @@ fn clients_get_their_passwords_while_an_open_port_serves_the_others() {
         Command::new(larderd()).args(["--hash-password", "shop"]),
         "secret\n",
     );
-    let users = text_file(&format!("{}user *@:{port} +@read +@write\n", hash.1));
+    let users = text_file(&format!(
+        "{}user shop +@all\nuser *@:{port} +@read +@write\n",
+        hash.1
+    ));
     let server = Server::start_bare(&[
         "-l127.0.0.1",
         &format!("-p{port}"),

@@ -99,7 +99,7 @@ fn a_refused_client_can_only_send_commands_of_operators() {
 
 #[test]
 fn an_operator_logs_in_at_the_connection_limit_with_the_rights_of_the_user() {
-    let users = text_file("ann:secret\napp:secret\nuser app ~* +@read\n");
+    let users = text_file("ann:secret\nuser ann +@all\napp:secret\nuser app ~* +@read\n");
     let server = Server::start(&["-c", "2", "-t", "1", "-Y", path_text(users.path())]);
     let mut clients: Vec<Client> = (0..2).map(|_| server.connect()).collect();
     for client in &mut clients {

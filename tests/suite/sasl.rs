@@ -335,7 +335,9 @@ fn users_are_reloaded_while_sasl_clients_log_in() {
 fn a_login_on_an_open_port_does_not_count_as_an_anonymous_client() {
     for has_text_login in [true, false] {
         let port = server::free_port();
-        let users = text_file(&format!("foo:bar\nuser *@:{port} +@read +@write\n"));
+        let users = text_file(&format!(
+            "foo:bar\nuser foo +@all\nuser *@:{port} +@read +@write\n"
+        ));
         let users = path_text(users.path());
         let listen = format!("-l127.0.0.1:{port}");
         let server = if has_text_login {

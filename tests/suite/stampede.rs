@@ -163,7 +163,7 @@ fn a_stop_answers_clients_that_wait() {
 
 #[test]
 fn requests_that_compute_or_have_a_value_do_not_wait() {
-    let users = text_file("app:pw\nreader:pw\nuser reader +@read ~*\n");
+    let users = text_file("app:pw\nuser app +@all\nreader:pw\nuser reader +@read ~*\n");
     let flags = ["--grace", "page:=60", "-Y", path_text(users.path())];
     let server = Server::start(&[&["--wait", LONG][..], &flags].concat());
     let [mut app, mut other, mut copier, mut reader] = [(); 4].map(|()| server.connect());

@@ -270,7 +270,8 @@ fn names_and_passwords_may_have_spaces() {
 fn lines_without_the_probable_effect_have_a_warning() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let text = "user *@localhost:11211 +@read\nuser *@localhost:11212 +@read\n\
-                a:$1$saltsalt$9xy1btjgzLYfb7hivXtC//\nb:secret # web\nc:secret \nd:sec#ret\ne: secret\n";
+                a:$1$saltsalt$9xy1btjgzLYfb7hivXtC//\nb:secret # web\nc:secret \nd:sec#ret\ne: secret\n\
+                user a +@all\nuser b +@all\nuser c +@all\nuser d +@all\nuser e +@all\n";
     std::fs::write(file.path(), text).unwrap();
     std::fs::set_permissions(
         file.path(),
@@ -321,14 +322,58 @@ fn users_with_a_hash_of_another_program_cannot_log_in() {
 
 #[test]
 fn permission_lines_may_precede_or_follow_the_password() {
-    let users = users("user a +@read ~x:*\na:1\nb:2\nuser b +@all\nc:3\n");
+    let users = users("user a +@read ~x:*\na:1\nb:2\nuser b +@all\n");
     let login = |name: &[u8], password: &[u8]| match users.check(name, password) {
         LoginResult::Granted(identity) => identity,
         other => panic!("{other:?}"),
     };
     assert!(!login(b"a", b"1").permissions().allows(Permission::Write));
     assert!(login(b"b", b"2").permissions().is_all());
-    assert!(login(b"c", b"3").permissions().is_all());
+}
+
+#[test]
+fn in_a_file_with_acls_every_user_needs_one() {
+    for (text, line, fix) in [
+        (
+            "a:1\nb:2\nuser a +@read\n#user b +@read\n",
+            2,
+            "`user b +@all`",
+        ),
+        ("a:1\nb:2\nuser *@unix +@read\n", 1, "without one: 1"),
+        (
+            "a:1\ncert a CN=a\nuser b +@read\ncert b CN=b\n",
+            1,
+            "`user a +@all`",
+        ),
+        ("a secret:1\nuser * +@read\n", 1, "without whitespace"),
+    ] {
+        let (at, error) = users_file::parse(text.as_bytes(), KEY).unwrap_err();
+        assert_eq!(at, Some(line), "{text:?}");
+        assert!(error.contains(fix) && !error.contains("secret"), "{error}");
+    }
+    let plain = users("a:1\ncert a CN=a\n");
+    assert!(plain.identity("a").unwrap().permissions().is_all());
+
+    // The second line of a user is ignored here, so it needs no ACL.
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "a:1\na:2\nuser a +@read\n").unwrap();
+    users_file::load(file.path(), UsersFormat::SaslPwdb, KEY, None).unwrap();
+}
+
+#[test]
+fn an_indented_comment_is_no_user() {
+    for comment in [&b"  # b:2"[..], b"\t#b:2", b"\xc2\xa0#b:2", b" # f\xfcr"] {
+        let users = users_file::parse(&[b"a:1\n", comment].concat(), KEY).unwrap();
+        assert_eq!(users.count(), 1, "{comment:?}");
+    }
+}
+
+#[test]
+fn an_indented_name_has_a_warning() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), "a:1\n  b:2\n").unwrap();
+    let loaded = users_file::load(file.path(), UsersFormat::AuthFile, KEY, None).unwrap();
+    assert!(loaded.warning.unwrap().contains(":2: the name begins"));
 }
 
 #[test]

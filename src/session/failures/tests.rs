@@ -14,7 +14,7 @@ use crate::session::{ServerControl, ServerStats};
 use crate::stats::failures::FailureKind;
 use crate::stats::recent::PERIOD_S;
 
-const USERS: &str = "op:secret\nshop:secret\nslow:secret\nadmin:secret\n\
+const USERS: &str = "op:secret\nshop:secret\nslow:secret\nadmin:secret\nuser op +@all\n\
     user shop +@read +@write ~shop:*\nuser slow +@read +@write rate=2\nuser admin +@admin\n";
 
 const ITEM_SIZE_MAX: u32 = 1 << 20;

@@ -109,7 +109,10 @@ fn clients_that_do_not_read_share_the_bound_on_further_pins() {
 
 #[test]
 fn an_exceeded_rate_limit_follows_the_gathered_values_and_ends_its_line() {
-    let server = TestServer::with_users("root:pw\napp:pw\nuser app +@all rate=2\n", |_| ());
+    let server = TestServer::with_users(
+        "root:pw\nuser root +@all\napp:pw\nuser app +@all rate=2\n",
+        |_| (),
+    );
     let mut client = server.client_of("app");
     let k = set(&mut server.client_of("root"), "k", LARGE);
     let reply = client.request("get k k k k\r\nquit\r\n");

@@ -93,7 +93,7 @@ fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
 #[test]
 fn users_with_a_prefix_or_a_rate_limit_cannot_move_items() {
     larder_test_support::long_running!();
-    let users = "root:pw\npart:pw\nuser part +@all ~key:*\nslow:pw\nuser slow +@all rate=300\n";
+    let users = "root:pw\nuser root +@all\npart:pw\nuser part +@all ~key:*\nslow:pw\nuser slow +@all rate=300\n";
     let users = text_file(users);
     let servers = [(); 2].map(|()| Server::start_node(&["-S", "-Y", path_text(users.path())]));
     let run = |user: &str, words: &[&str]| {

@@ -128,7 +128,7 @@ fn a_warm_restart_keeps_compressed_values_whatever_the_options() {
 
 #[test]
 fn only_large_values_are_compressed_while_users_are_limited_to_prefixes() {
-    let users = text_file("app:secret\nguest:word\nuser guest +@read ~guest:*\n");
+    let users = text_file("app:secret\nuser app +@all\nguest:word\nuser guest +@read ~guest:*\n");
     let server = Server::start(&[&FLAGS[..], &["-Y", path_text(users.path())]].concat());
     let mut client = server.connect();
     client.ask("set login 0 0 10\r\napp secret\r\n", "STORED\r\n");

@@ -148,7 +148,8 @@ fn among_several_servers_the_one_with_a_problem_comes_first() {
 
 #[test]
 fn a_user_without_admin_is_told_what_was_not_checked_and_learns_no_user_names() {
-    let users = text_file("app1:secret\nop:secret\nuser app1 +@read +@write ~app1:*\n");
+    let users =
+        text_file("app1:secret\nop:secret\nuser op +@all\nuser app1 +@read +@write ~app1:*\n");
     let server = Server::start(&["-Y", path_text(users.path())]);
     let run = |user, command| {
         let login = [("LARDER_USER", user), ("LARDER_PASSWORD", "secret")];

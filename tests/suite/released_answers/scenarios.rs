@@ -362,7 +362,7 @@ fn expired_item_in_grace_period(scenario: &str, answers: &mut Answers) {
 /// `flush_all` of users that are limited to a key prefix.
 fn users_with_key_prefixes(scenario: &str, answers: &mut Answers) {
     let users = text_file(
-        "root:secret\nadmin:secret\napp:secret\n\
+        "root:secret\nuser root +@all\nadmin:secret\napp:secret\n\
          user admin +@admin ~app:*\nuser app +@all ~app:*\n",
     );
     let server = Server::start(&["-t", "1", "-Y", path_text(users.path())]);

@@ -37,7 +37,7 @@ fn status(reply: &[u8]) -> Option<u16> {
     replies(reply).first().map(|reply| reply.1)
 }
 
-const GUESTS: &str = "root:root\nuser * +@read ~public:*\nuser *@:11212 +@read +@write ~shared:*\n\
+const GUESTS: &str = "root:root\nuser root +@all\nuser * +@read ~public:*\nuser *@:11212 +@read +@write ~shared:*\n\
                       user *@unix -@all\nuser *@127.0.0.2:11212 +@read\n";
 
 #[test]
@@ -117,7 +117,7 @@ fn a_failed_sasl_login_ends_the_anonymous_identity() {
 
 #[test]
 fn without_an_anonymous_user_a_login_is_required() {
-    let server = server("root:root\nuser *@unix +@read\n");
+    let server = server("root:root\nuser root +@all\nuser *@unix +@read\n");
     let mut client = server.client(1);
     let answer = client.request("get a\r\n");
     assert_eq!(answer, "CLIENT_ERROR unauthenticated\r\n");
@@ -160,7 +160,7 @@ fn a_certificate_logs_its_user_in() {
 
 #[test]
 fn connections_of_a_user_are_limited() {
-    let users = "app:pw\nuser app +@all conns=2\nroot:root\nuser *@unix +@read conns=1\n\
+    let users = "app:pw\nuser app +@all conns=2\nroot:root\nuser root +@all\nuser *@unix +@read conns=1\n\
                  cert app CN=app\n";
     let server = server(users);
     let mut first = server.client_at(1, "unix", certificate("CN=app"));
@@ -214,7 +214,9 @@ fn reloaded_permissions_apply_to_the_next_request() {
     client.expect_reply("delete a:x\r\n", DENIED);
     let mut anonymous = server.client_at(3, "unix", None);
     anonymous.expect_reply("get a\r\n", "END\r\n");
-    server.reload_users("app:pw\nuser * +@read ~b:*\n").unwrap();
+    server
+        .reload_users("app:pw\nuser app +@all\nuser * +@read ~b:*\n")
+        .unwrap();
     client.expect_reply("delete a:x\r\n", "NOT_FOUND\r\n");
     anonymous.expect_reply("get a\r\n", DENIED);
     server.reload_users("app:pw\n").unwrap();
@@ -325,7 +327,7 @@ fn dangerous_and_ambiguous_users_files_are_rejected() {
 
 #[test]
 fn a_first_set_on_an_open_port_is_a_login_only_if_it_is_valid() {
-    let server = server("root:root\nuser *@:11211 +@read +@write\n");
+    let server = server("root:root\nuser root +@all\nuser *@:11211 +@read +@write\n");
     let connect = || server.client_at(1, "127.0.0.1:11211", None);
     let is_root = "flush_prefix none\r\nverbosity 0\r\n";
     for split in 0..24 {
@@ -352,7 +354,7 @@ fn a_first_set_on_an_open_port_is_a_login_only_if_it_is_valid() {
 #[test]
 fn a_write_after_the_use_of_a_key_does_not_wait_for_a_password_hash() {
     let entry = users_file::entry("shop", b"secret", Notation::Argon2id, [3; 16]).unwrap();
-    let users = format!("{entry}\nuser *@:11211 +@read +@write\n");
+    let users = format!("{entry}\nuser shop +@all\nuser *@:11211 +@read +@write\n");
     let is_stored = |server: &TestServer, before: &str, head: &str| {
         let mut client = server.client_at(1, "127.0.0.1:11211", None);
         let requests = format!("{before}\r\n{head}\r\nshop secret\r\nmg k\r\nmd k q\r\n");
@@ -374,7 +376,7 @@ fn a_write_after_the_use_of_a_key_does_not_wait_for_a_password_hash() {
 fn a_value_needs_no_hash_once_the_password_of_its_first_word_is_known() {
     let entry = users_file::entry("shop", b"secret", Notation::Argon2id, [3; 16]).unwrap();
     let server = server(&format!(
-        "{entry}\nroot:root\nuser *@:11211 +@read +@write\n"
+        "{entry}\nuser shop +@all\nroot:root\nuser root +@all\nuser *@:11211 +@read +@write\n"
     ));
     let users = server.shared.authenticator.users().unwrap();
     let needs_hash = |name: &str| {
@@ -392,7 +394,7 @@ fn a_value_needs_no_hash_once_the_password_of_its_first_word_is_known() {
 
 #[test]
 fn a_password_is_not_stored_after_other_requests_or_with_trailing_whitespace() {
-    let server = server("root:root\nuser *@:11211 +@read +@write\n");
+    let server = server("root:root\nuser root +@all\nuser *@:11211 +@read +@write\n");
     let connect = || server.client_at(1, "127.0.0.1:11211", None);
     let many_gets = "mg none q\r\n".repeat(40);
     for before in [

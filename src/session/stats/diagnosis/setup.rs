@@ -166,13 +166,13 @@ mod tests {
             ("203.0.113.5", "ann:secret", Private, Warning),
             (
                 "203.0.113.5",
-                "ann:secret\nuser * +@read",
+                "ann:secret\nuser ann +@all\nuser * +@read",
                 Private,
                 Critical,
             ),
             (
                 "203.0.113.5",
-                "ann:secret\nuser *@unix +@read",
+                "ann:secret\nuser ann +@all\nuser *@unix +@read",
                 Private,
                 Warning,
             ),
@@ -201,8 +201,14 @@ mod tests {
         for (users, is_reported) in [
             ("", true),
             ("app:secret", true),
-            ("app:secret\nop:secret\nuser app +@all ~app:*", false),
-            ("app:secret\nop:secret\nuser app +@read +@write", false),
+            (
+                "app:secret\nop:secret\nuser op +@all\nuser app +@all ~app:*",
+                false,
+            ),
+            (
+                "app:secret\nop:secret\nuser op +@all\nuser app +@read +@write",
+                false,
+            ),
             ("app:secret\nuser app +@read\nuser * +@admin", true),
         ] {
             let diagnoses = diagnose(&[("listen", "10.0.0.5")], users, AddressScope::Private);
@@ -212,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_prefix_acl_is_reported_unless_compression_is_off_anyway() {
-        let users = "app1:secret\nop:secret\nuser app1 +@read +@write ~app1:*";
+        let users = "app1:secret\nop:secret\nuser op +@all\nuser app1 +@read +@write ~app1:*";
         let diagnoses = diagnose(&[], users, AddressScope::Private);
         let compression = of(&diagnoses, "compression").unwrap();
         assert_eq!(compression.severity, Severity::Note);

@@ -80,7 +80,11 @@ fn an_anonymous_line_that_stops_replication_is_named_and_no_password_is_stored()
         path_text(users.path()),
     ];
     let write = |line: &str| {
-        std::fs::write(users.path(), format!("node:s3cret\n{line}\n")).expect("a file")
+        std::fs::write(
+            users.path(),
+            format!("node:s3cret\nuser node +@all\n{line}\n"),
+        )
+        .expect("a file")
     };
     let [port, peer_port] = [(); 2].map(|()| server::free_port());
     let pair = format!("--pair=127.0.0.1:{port},127.0.0.1:{peer_port}");

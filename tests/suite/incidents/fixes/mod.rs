@@ -73,7 +73,10 @@ impl Files {
     }
 
     fn permit(&self, rules: &str) {
-        let users = format!("{USERS}app:secret\n{rules}\n");
+        let users = match rules {
+            "" => format!("{USERS}app:secret\n"),
+            _ => format!("{USERS}app:secret\nuser op +@all\n{rules}\n"),
+        };
         std::fs::write(self.folder.path().join("users"), users).expect("a file");
     }
 }
