@@ -132,7 +132,7 @@ pub struct Users {
 
 /// What the ACLs of all users mean for the server as a whole.
 pub(crate) struct AclSummary {
-    /// Number of users who are limited to key prefixes.
+    /// Number of users who are limited to key prefixes or to writing.
     pub(crate) prefix_users: usize,
     /// The first of them in alphabetical order.
     pub(crate) prefix_user: Option<Arc<str>>,
@@ -311,7 +311,7 @@ impl Users {
         passwordless.find(|identity| *identity.name == *name)
     }
 
-    /// Returns whether any user is limited to key prefixes, and so must not learn what other users store.
+    /// Returns whether any user is limited to key prefixes or to writing, and so must not learn what other users store.
     pub fn are_separated(&self) -> bool {
         self.acl_summary().prefix_users > 0
     }
@@ -321,7 +321,7 @@ impl Users {
             let named = self.by_name.values().map(|user| &user.identity);
             named.chain(self.passwordless.identities())
         };
-        let limited = || all().filter(|user| !user.permissions().prefixes().is_empty());
+        let limited = || all().filter(|user| user.permissions().forbids_dictionaries());
         self.acl_summary.get_or_init(|| AclSummary {
             prefix_users: limited().count(),
             prefix_user: limited().map(Identity::shared_name).min(),

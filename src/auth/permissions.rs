@@ -61,6 +61,11 @@ impl Permissions {
         self.write && self.prefixes.is_empty()
     }
 
+    /// Whether the size of this user's compressed values could reveal text that the user may not read.
+    pub(super) fn forbids_dictionaries(&self) -> bool {
+        !self.prefixes.is_empty() || self.write && !self.read
+    }
+
     /// Whether `flush_all` is allowed and deletes every item. With prefixes, it deletes only the user's own.
     pub(crate) fn may_flush_everything(&self) -> bool {
         self.admin && self.prefixes.is_empty()

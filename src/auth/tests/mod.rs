@@ -437,3 +437,19 @@ fn debug_output_has_no_secrets() {
     let users = users("foo:bar\n");
     assert_eq!(format!("{users:?}"), "Users { count: 1, .. }");
 }
+
+#[test]
+fn a_user_who_may_write_but_not_read_separates_the_users() {
+    for (acl, are_separated) in [
+        ("user a +@write", true),
+        ("user a +@all -@read", true),
+        ("user a +@all\nuser *@unix +@write", true),
+        ("user a +@read ~a:*", true),
+        ("user a +@read +@write", false),
+        ("user a +@read", false),
+        ("user a +@admin", false),
+    ] {
+        let users = users(&format!("a:1\n{acl}\n"));
+        assert_eq!(users.are_separated(), are_separated, "{acl}");
+    }
+}
