@@ -295,15 +295,23 @@ mod tests {
     }
 
     #[test]
-    fn a_pair_warns_about_options_that_do_not_have_their_usual_effect() {
-        for (arguments, expected) in [
-            ("--standby", "--standby: no effect"),
-            ("-F", "--pair: any client can list and delete"),
-        ] {
-            let loaded = load_with(&format!("--pair a,b {arguments}"), &[]).unwrap();
-            let is_warned = loaded.warnings.iter().any(|it| it.starts_with(expected));
-            assert!(is_warned, "{:?}", loaded.warnings);
+    fn a_pair_warns_that_standby_has_no_effect() {
+        let warnings = load_with("--pair a,b --standby", &[]).unwrap().warnings;
+        let is_warned = warnings
+            .iter()
+            .any(|it| it.starts_with("--standby: no effect"));
+        assert!(is_warned, "{warnings:?}");
+    }
+
+    #[test]
+    fn replication_needs_a_users_file_to_hide_the_keys() {
+        for option in ["--pair a,b", "--copies s:=dalli --cluster-state /s"] {
+            let error = load_with(&format!("{option} -X"), &[]).unwrap_err();
+            assert!(error.ends_with("-Y FILE, or remove -X"), "{error}");
+            load_with(&format!("{option} -X -Y /y"), &[]).unwrap();
+            load_with(&format!("{option} -F"), &[]).unwrap();
         }
+        load_with("-X --cluster-state /s", &[]).unwrap();
     }
 
     #[test]

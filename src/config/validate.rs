@@ -53,6 +53,10 @@ fn check_replication(config: &Config) -> Result<(), String> {
         _ if config.drop_privileges => {
             "needs outgoing connections, which -o drop_privileges blocks; remove one of them"
         }
+        _ if !config.dump_enabled && config.users_file().is_none() => {
+            "any client can list the keys despite -X, by posing as a peer; require authentication with -Y FILE, or \
+             remove -X"
+        }
         BindingProtocol::Binary => {
             "replication uses the text protocol; use -B auto, and with -S also -Y FILE"
         }
@@ -316,19 +320,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     ];
     let warnings = warnings.into_iter().filter(|(applies, _)| *applies);
     let warnings = warnings.map(|(_, text)| text.to_owned());
-    let warnings = warnings.chain(replication_warning(config));
     warnings.chain(open_warning(config)).collect()
-}
-
-/// Warns if clients can use the replication command to do what `-X` or `-F` forbids.
-fn replication_warning(config: &Config) -> Option<String> {
-    let option = config.cluster.replication_option()?;
-    let is_restricted = !config.dump_enabled || !config.flush_enabled;
-    (is_restricted && config.users_file().is_none()).then(|| {
-        format!(
-            "{option}: any client can list and delete replicated items, despite -X and -F; require authentication (-Y)"
-        )
-    })
 }
 
 /// Warns if the memory limit leaves too little of the usable memory for connections and the system. The wording matches

@@ -17,7 +17,8 @@ pub(super) const COMMANDS: &[Setting] = &[
         short: Some('X'),
         help: "Disable the commands that show keys: `stats cachedump`, `stats detail`, `stats hotkeys`, `stats \
                bigkeys`, `stats prefixes`, `stats traffic`, `lru_crawler metadump` and `lru_crawler mgdump`. Also \
-               hides the keys in `stats slow`.",
+               hides the keys in `stats slow` and on the admin listener. With --pair or --copies, it needs -Y, because \
+               any client could otherwise list keys as a peer.",
         stat: stat_as("dump_enabled", |config| format_bool(config.dump_enabled)),
         ..off_switch!(dump_enabled)
     },
