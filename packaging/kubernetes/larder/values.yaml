@@ -96,6 +96,11 @@ extraVolumeMounts: []
 # the service. Disable this if the cache has a login.
 networkPolicy:
   enabled: true
+  # Who may read the metrics on port 9150, as in the `from` of a NetworkPolicy. By default, every pod may in a sharded
+  # cluster. A pair admits only HAProxy and its nodes, because health checks on that port steer its failover. Example:
+  #   - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+  #     podSelector: {matchLabels: {app.kubernetes.io/name: prometheus}}
+  metricsFrom: []
 
 # For the Prometheus Operator. It selects monitors by their labels, often `release`. Plain Prometheus can select the pods by
 # their prometheus.io/scrape and prometheus.io/port annotations.

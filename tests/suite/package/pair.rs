@@ -119,7 +119,6 @@ fn clients_of_the_chart_reach_a_pair_only_through_haproxy() {
     assert!(object(&all, "NetworkPolicy", "cache-larder-haproxy").contains(client_label));
     let policy = object(&all, "NetworkPolicy", "cache-larder");
     assert!(policy.contains("name: larder-haproxy\n") && !policy.contains(client_label));
-    assert!(policy.contains("- ports:\n        - port: 9150\n"));
 
     // HAProxy and the other node must find a pod that is still recovering its items.
     let headless = object(&all, "Service", "cache-larder-nodes");
@@ -168,6 +167,47 @@ fn the_sidecar_of_the_example_gets_a_configuration_and_may_reach_the_nodes() {
     let label = "cache-larder-client: \"true\"\n";
     assert!(example.contains(label));
     assert!(object(&all, "NetworkPolicy", "cache-larder").contains(label));
+}
+
+/// For each rule of the nodes' NetworkPolicy that opens port 9150, the labels that it admits. None admits every pod.
+fn admitted_to_admin_port(values: &[&str]) -> Vec<Vec<String>> {
+    let all = manifests(values);
+    let policy = object(&all, "NetworkPolicy", "cache-larder");
+    let rules = policy.split("\n    - ").skip(1);
+    let labels = |rule: &str| {
+        let lines = rule.lines().map(str::trim);
+        let labels = lines.filter(|line| line.contains("name: ") || line.contains("-client: "));
+        labels
+            .map(|line| line.replace("app.kubernetes.io/", ""))
+            .collect()
+    };
+    rules
+        .filter(|rule| rule.contains("port: 9150"))
+        .map(labels)
+        .collect()
+}
+
+#[test]
+fn only_haproxy_the_nodes_and_a_named_prometheus_reach_the_admin_port_of_a_pair() {
+    needs!("helm");
+    let (haproxy, nodes) = ("name: larder-haproxy", "name: larder");
+    assert_eq!(admitted_to_admin_port(&[PAIR]), [[haproxy, nodes]]);
+    assert!(notes(&[PAIR]).contains("networkPolicy.metricsFrom"));
+    assert_eq!(
+        admitted_to_admin_port(&[PAIR, "haproxy.sidecar=true"]),
+        [[haproxy, "cache-larder-client: \"true\"", nodes]]
+    );
+    let prometheus = "networkPolicy.metricsFrom[0].podSelector.matchLabels.name=prometheus";
+    assert_eq!(
+        admitted_to_admin_port(&[PAIR, prometheus]),
+        [&[haproxy, nodes][..], &["name: prometheus"]]
+    );
+    // A sharded cluster takes no reports.
+    assert_eq!(admitted_to_admin_port(&[])[1], [""; 0]);
+    assert_eq!(
+        admitted_to_admin_port(&[prometheus])[1],
+        ["name: prometheus"]
+    );
 }
 
 #[test]

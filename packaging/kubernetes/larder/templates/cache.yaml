@@ -111,10 +111,20 @@ spec:
       ports:
         - port: 11211
           protocol: TCP
-    # Prometheus{{ if $isPair }}, and HAProxy's health checks of both nodes{{ end }}.
+        # HAProxy and the preStop hook check the health of the nodes.
+        - port: 9150
+          protocol: TCP
+    {{- /* A pair believes the reports in health checks, so its port is never open to all pods. */}}
+    {{- if or .Values.networkPolicy.metricsFrom (not $isPair) }}
+    # Prometheus.
     - ports:
         - port: 9150
           protocol: TCP
+      {{- with .Values.networkPolicy.metricsFrom }}
+      from:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
 {{- end }}
 {{- /* --reuse-values knows no values that are newer than the release. */}}
 {{- $podMonitor := .Values.podMonitor | default dict }}
