@@ -139,12 +139,12 @@ fn group(call: &Call<'_>, group: Stats<'_>, lists: &[(&str, &str, &str)]) -> Res
 }
 
 fn keys(call: &Call<'_>, report: fn(&AdminState, Now) -> Value) -> Response {
-    if call.state.shared.settings.at_startup().admin_shows_keys() {
+    if call.state.shared.admin_shows_keys() {
         json(&report(call.state, call.now))
     } else {
         Response::text(
             HttpStatus::Forbidden,
-            "keys are not shown: -X is set, or authentication is required without --admin-token-file\n",
+            "keys are not shown: -X is set, or access to the cache is restricted and --admin-token-file is not set\n",
         )
     }
 }

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
+use std::os::unix::net::UnixListener;
 use std::thread;
 
-use crate::admin::{get, json, scrape, start, table};
-use crate::support::Client;
+use crate::admin::{admin_address, get, json, request, scrape, start, table};
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::{huge_page_allowance, settled_size};
 use crate::support::random::SeededRandom;
 use crate::support::server::Server;
+use crate::support::third_party::needs;
+use crate::support::{Authority, Client, path_text, text_file};
 
 /// Number of keys. The first is the most popular.
 const KEY_COUNT: u64 = 20_000;
@@ -372,4 +374,68 @@ fn key_stats_are_served_under_load() {
             });
         }
     });
+}
+
+/// Requests a key so that it appears in the reports and in a diagnosis, and returns the paths that show its prefix.
+fn paths_with_key(server: &Server, client: &mut Client, headers: &str) -> Vec<String> {
+    let value = "v".repeat(2000);
+    client.ask(format!("ms hush:1 2000\r\n{value}\r\n"), "HD\r\n");
+    for _ in 0..200 {
+        client.ask("mg hush:1\r\n", "HD\r\n");
+        assert!(client.command("incr hush:1 1").starts_with("CLIENT_ERROR"));
+    }
+    let address = admin_address(server);
+    let body = |path: &str| request(address, "GET", path, headers).body;
+    let index = body("/api");
+    let listed = index.lines().filter_map(|line| line.split(' ').next());
+    let parts = ["/api/v1/page?part=insight", "/api/v1/page?key=hush:1"];
+    let showing = listed
+        .chain(parts)
+        .filter(|path| body(path).contains("hush"));
+    showing.map(str::to_owned).collect()
+}
+
+#[test]
+fn without_a_token_keys_are_shown_only_if_an_anonymous_tcp_client_can_list_them() {
+    const ADMIN: [&str; 4] = ["-v", "--admin=127.0.0.1:0", "--hot-key-sample=1", "-p-1"];
+    let authority = Authority::new();
+    let tls = authority.words();
+    let users = text_file("ann:secret\nuser ann +@all\nuser *@unix +@all\n");
+    let token = text_file("0123456789abcdef\n");
+    let token = format!("--admin-token-file={}", path_text(token.path()));
+    let tcp = "-l127.0.0.1";
+    for (flags, are_shown) in [
+        (&[tcp][..], true),
+        (&[tcp, "-Z", "-o", &tls, "-ossl_verify_mode=1"], true),
+        (
+            &["-lmtls:127.0.0.1,notls:127.0.0.2", "-Z", "-o", &tls],
+            true,
+        ),
+        (&[&token], true),
+        (&[], false),
+        (&[tcp, "-Z", "-o", &tls, "-ossl_verify_mode=2"], false),
+        (&["-lmtls:127.0.0.1", "-Z", "-o", &tls], false),
+        (&[tcp, "-Y", path_text(users.path())], false),
+        (&[tcp, "-X", &token], false),
+    ] {
+        let server = Server::start_bare(&[&ADMIN[..], &["-lFOLDER/socket"], flags].concat());
+        let mut client = Client::unix(&server.socket());
+        let header = "Authorization: Bearer 0123456789abcdef\r\n";
+        let paths = paths_with_key(&server, &mut client, header);
+        assert_eq!(!paths.is_empty(), are_shown, "{flags:?}: {paths:?}");
+    }
+}
+
+#[test]
+fn keys_are_hidden_if_the_service_manager_passes_only_a_unix_socket() {
+    needs!("python3");
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = directory.path().join("socket");
+    let socket = UnixListener::bind(&path).expect("a socket");
+    let flags = ["-v", "--admin=127.0.0.1:0", "--hot-key-sample=1"];
+    let server = Server::start_given(vec![socket.into()], &flags, &[]);
+    assert_eq!(
+        paths_with_key(&server, &mut Client::unix(&path), ""),
+        [""; 0]
+    );
 }

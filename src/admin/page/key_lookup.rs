@@ -25,7 +25,7 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
         flash_value: FlashValue::Unneeded,
         ..Fetch::default()
     };
-    let are_keys_shown = shared.settings.at_startup().admin_shows_keys();
+    let are_keys_shown = shared.admin_shows_keys();
     let key = if are_keys_shown { key } else { None };
     let found = key.and_then(|key| {
         store.fetch(&store.key(key), now, &fetch, |fetched| match fetched {

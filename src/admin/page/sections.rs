@@ -26,8 +26,7 @@ const CLIENT_COUNT_MAX: usize = 50;
 /// Number of slab class colours defined in the style sheet.
 const CLASS_COLOURS: usize = 6;
 
-pub(super) const KEYS_NOT_SHOWN: &str =
-    "Keys are not shown: -X is set, or authentication is required without --admin-token-file.";
+pub(super) const KEYS_NOT_SHOWN: &str = "Keys are not shown: -X is set, or access to the cache is restricted and --admin-token-file is not set.";
 
 /// Sections that are updated every second.
 pub(super) fn live(shared: &Shared, now: Now) -> Vec<Section> {
@@ -55,7 +54,7 @@ pub(super) fn live(shared: &Shared, now: Now) -> Vec<Section> {
 /// Sections that are updated every ten seconds, since they cost more than reading counters.
 pub(super) fn details(state: &AdminState, now: Now, can_change: bool) -> Vec<Section> {
     let shared = &*state.shared;
-    let are_keys_shown = shared.settings.at_startup().admin_shows_keys();
+    let are_keys_shown = shared.admin_shows_keys();
     let group = |name| group_report(shared, now, name);
     let keys = |name| are_keys_shown.then(|| group(name));
     let hot = keys(Stats::HotKeys).map(|report| report.without_chance_samples());

@@ -22,11 +22,7 @@ const EXPIRY_SIZE: u64 = 4;
 
 /// Collects all input for the checks except the process information, which requires `/proc`.
 pub(crate) fn metrics(shared: &Shared, now: Now) -> ServerMetrics {
-    metrics_for(
-        shared,
-        now,
-        Disclosure::to_admin_page(shared.settings.at_startup()),
-    )
+    metrics_for(shared, now, Disclosure::to_admin_page(shared))
 }
 
 pub(super) fn metrics_for(shared: &Shared, now: Now, disclosure: Disclosure) -> ServerMetrics {
@@ -138,7 +134,7 @@ pub(crate) fn total(classes: &[SlabClassMetrics]) -> SlabClassMetrics {
 
 /// What the check of the slab classes needs besides those classes. A worker's clients are waiting, so it reads no more.
 pub(crate) fn waste_metrics(shared: &Shared, daemon: &DaemonReport) -> ServerMetrics {
-    let disclosure = Disclosure::to_admin_page(shared.settings.at_startup());
+    let disclosure = Disclosure::to_admin_page(shared);
     let is_wanted = |group: &str| matches!(group, "" | "settings" | "larder" | "recent");
     read_groups(shared, daemon, disclosure, is_wanted)
 }

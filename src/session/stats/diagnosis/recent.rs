@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use crate::auth::Permission;
-use crate::config::Config;
 use crate::diagnosis::metrics::failures::FailureMetrics;
 use crate::diagnosis::metrics::recent::{EventCounts, Events, RecentStats, TrafficStats};
 use crate::diagnosis::metrics::traffic::prefixes::RECENT_S;
@@ -36,10 +35,10 @@ impl Disclosure {
         }
     }
 
-    pub(crate) fn to_admin_page(config: &Config) -> Self {
+    pub(crate) fn to_admin_page(shared: &Shared) -> Self {
         Self {
             clients: true,
-            keys: config.admin_shows_keys(),
+            keys: shared.admin_shows_keys(),
         }
     }
 }
