@@ -13,6 +13,7 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
+use crate::admin::{admin_address, get};
 use crate::support::process::wait_until;
 use crate::support::server::run;
 use crate::support::third_party;
@@ -153,6 +154,16 @@ fn a_reload_that_cannot_apply_the_tls_settings_fails_and_keeps_the_old_ones() {
         assert!(!node.try_reload(settings), "{settings}");
         assert_eq!(node.serves(), (false, false), "{settings}");
     }
+}
+
+#[test]
+fn the_dashboard_hides_keys_once_a_reload_requires_certificates() {
+    let node = Node::start(&["--admin=127.0.0.1:0"]);
+    let status = || get(admin_address(&node.server), "/api/v1/bigkeys").status;
+    node.reload("tls required");
+    assert_eq!(status(), 200);
+    node.reload("tls required\nssl-verify-mode 2");
+    assert_eq!(status(), 403);
 }
 
 #[test]

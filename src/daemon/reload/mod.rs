@@ -310,7 +310,7 @@ impl Reload {
         Ok(())
     }
 
-    /// Logs a message if small values are not compressed because some users are limited to key prefixes.
+    /// Logs a message if small values are not compressed because some users may not read every key.
     pub(super) fn log_compression(&self) {
         let users = self.shared.authenticator.users();
         if self.shared.settings.at_startup().store.compress
@@ -322,8 +322,8 @@ impl Reload {
                 } else {
                     Level::Info
                 },
-                "new values of up to 3 KiB are not compressed: users are limited to key prefixes, and a shared \
-                 dictionary would show if others have stored similar values"
+                "new values of up to 3 KiB are not compressed: users are limited to key prefixes or to writing, and a \
+                 shared dictionary would show if others have stored similar values"
             );
         }
     }

@@ -11,7 +11,7 @@ use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::stats::recent::RecentCounter::Evictions;
 
 pub(super) const ACL_FIX: &str = "if the applications may see each other's data, remove the ~PREFIX* patterns from the \
-    users file and `systemctl reload larderd`; otherwise give each application its own larderd";
+    users file, give +@read to every user with +@write, and `systemctl reload larderd`; otherwise give each application its own larderd";
 
 /// Reports an ACL that disables the compression of small values. Without one, advises compression where it would help.
 pub(super) fn compression(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {

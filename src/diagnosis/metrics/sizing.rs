@@ -62,7 +62,7 @@ impl CompressionBlock {
             (None, users) => format!("{} users are", count(users)),
         };
         format!(
-            "values of up to 3 KiB are not compressed, because {who} limited to key prefixes (~PREFIX*)"
+            "values of up to 3 KiB are not compressed, because {who} limited to key prefixes (~PREFIX*) or to writing"
         )
     }
 }

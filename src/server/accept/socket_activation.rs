@@ -77,7 +77,9 @@ fn add(
     let bound = socket.local_addr()?;
     let is_stream = socket.r#type()? == Type::STREAM;
     match bound.as_socket() {
-        Some(_) if is_stream && config.tcp_port == 0 => return off("-p 0 (or -s without -p)"),
+        Some(_) if is_stream && config.tcp_port == 0 => {
+            return off("-p 0, -s, or a -l with only a Unix socket");
+        }
         Some(_) if !is_stream && config.udp_port == 0 => return off("-U 0"),
         Some(_) | None => {}
     }

@@ -417,7 +417,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "acl_prefix_users",
-                "number of users whose ACL has key prefixes. Any such ACL disables the compression of small values",
+                "number of users whose ACL has key prefixes, or `+@write` without `+@read`. Any such ACL disables the compression of small values",
             ),
             (
                 "acl_prefix_user",
