@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 
 use crate::limits::KEY_SIZE_MAX;
 use crate::protocol::client::is_key;
-use crate::protocol::key::DecodedKey;
-use crate::util::key_text::{BASE64_MARK, key_word};
+use crate::util::key_text::{BASE64_MARK, key_word, parse_key_text};
 
 /// Maximum size of a key, in bytes, whose base64 encoding still fits the protocol's key size limit.
 const BASE64_SIZE_MAX: usize = KEY_SIZE_MAX / 4 * 3;
@@ -39,9 +38,10 @@ impl ValueParserFactory for Key {
 impl Key {
     /// Parses a key in the form of [`shown`].
     pub(super) fn parse(text: &[u8]) -> Result<Self, String> {
-        if let Some(text) = text.strip_prefix(BASE64_MARK.as_bytes()) {
-            let key = DecodedKey::decode(text).map(|key| Self(key.as_bytes().to_vec()));
-            return key.ok_or_else(|| {
+        if text.starts_with(BASE64_MARK.as_bytes()) {
+            // A longer key is shown in base64 too if it has invisible characters, but is sent as it is.
+            let key = parse_key_text(text).filter(|key| !key.is_empty() && is_nameable(key));
+            return key.map(|key| Self(key.into_owned())).ok_or_else(|| {
                 format!(
                     "expected 1 to {BASE64_SIZE_MAX} bytes in padded base64 after {BASE64_MARK}"
                 )
@@ -79,8 +79,16 @@ pub(super) fn is_nameable(key: &[u8]) -> bool {
     key.len() <= BASE64_SIZE_MAX || is_key(key)
 }
 
-/// Parses a key prefix. Rejects a trailing `*`, which users of other caches add out of habit.
+/// Parses a key prefix, also in the form of [`shown`]. Rejects a trailing `*`, which users of other caches add out of
+/// habit.
 pub(super) fn key_prefix(text: &str) -> Result<String, String> {
+    if text.starts_with(BASE64_MARK)
+        && let Some(prefix) = parse_key_text(text.as_bytes())
+        && shown(&prefix) == text
+        && let Ok(prefix) = String::from_utf8(prefix.into_owned())
+    {
+        return Ok(prefix);
+    }
     match text.strip_suffix('*') {
         Some(prefix) => Err(format!("no star is needed: use `--prefix {prefix}`")),
         None => Ok(text.to_owned()),
@@ -101,6 +109,7 @@ mod tests {
             b"\xff",
             "\u{9b}31m".as_bytes(),
             "\u{e9}".as_bytes(),
+            format!("\u{202e}{}", "x".repeat(247)).as_bytes(),
         ] {
             let text = shown(key);
             assert!(
@@ -115,5 +124,14 @@ mod tests {
         for wrong in [&b""[..], b"a b", b"base64:", b"base64:x", &long] {
             assert!(Key::parse(wrong).is_err(), "{wrong:?}");
         }
+        assert!(Key::parse(shown(&[b' '; 187]).as_bytes()).is_err());
+    }
+
+    #[test]
+    fn a_printed_prefix_can_be_parsed_and_never_becomes_empty() {
+        for prefix in ["user:", "a\u{200b}:", "base64:"] {
+            assert_eq!(key_prefix(&shown(prefix.as_bytes())).as_deref(), Ok(prefix));
+        }
+        assert_eq!(key_prefix("base64:").as_deref(), Ok("base64:"));
     }
 }

@@ -368,3 +368,37 @@ fn monitor_does_not_watch_what_can_end_an_old_memcached() {
     assert!(errors.contains("without `mutations`"), "{errors}");
     larder_fails(&address, &["monitor", "mutations"], 6, "1.6.46");
 }
+
+#[test]
+fn invisible_characters_in_keys_are_escaped_and_the_printed_keys_work() {
+    let server = Server::start(&[]);
+    let address = server.address().to_string();
+    let invisible = ['\u{202e}', '\u{200b}', '\u{9b}', '\u{e0041}'];
+    // The longest key does not fit into a request in base64.
+    let mut keys = invisible.map(|character| format!("a{character}:b"));
+    keys[0].push_str(&"x".repeat(244));
+    for key in &keys {
+        larder_ok(&address, &["set", key, "v"]);
+    }
+    for command in [&["keys"][..], &["keys", "--long"], &["bigkeys"]] {
+        for format in [&[][..], &["--json"]] {
+            let text = larder_ok(&address, &[command, format].concat());
+            assert!(
+                !text.contains(invisible),
+                "{command:?} {format:?}: {text:?}"
+            );
+        }
+    }
+    let listed = larder_ok(&address, &["keys"]);
+    assert_eq!(listed.lines().count(), keys.len());
+    for printed in listed.lines() {
+        let text = larder_ok(&address, &["get", "--json", printed]);
+        assert!(!text.contains(invisible), "{text:?}");
+        let json: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        assert!(keys.iter().any(|key| json["key"] == **key), "{text}");
+    }
+    // The prefix `a`, U+200B and a colon, as reports print it.
+    larder_ok(&address, &["flush", "--prefix", "base64:YeKAizo="]);
+    larder_fails(&address, &["get", &keys[1]], 1, "not found");
+    assert_eq!(larder_ok(&address, &["get", &keys[2]]), "v");
+}

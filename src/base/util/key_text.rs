@@ -1,28 +1,60 @@
 //! Printable forms of keys and values, for display and for URLs. Keys and values may contain arbitrary bytes.
 
 use std::borrow::Cow;
+use std::fmt::Write;
 
 use base64ct::{Base64, Encoding};
+use unicode_properties::{GeneralCategory, UnicodeGeneralCategory};
 
 /// Prefix of keys in base64.
 pub const BASE64_MARK: &str = "base64:";
 
 /// The key itself if it is text, otherwise its bytes in base64 after [`BASE64_MARK`].
 pub fn key_text(key: &[u8]) -> Cow<'_, str> {
-    // Terminals interpret control characters.
-    text_or_base64(key, char::is_control)
+    text_or_base64(key, is_invisible)
 }
 
 /// Like [`key_text`], but also encodes keys with spaces, so that the result is a single command argument.
 pub fn key_word(key: &[u8]) -> Cow<'_, str> {
-    text_or_base64(key, |one| one.is_control() || one == ' ')
+    text_or_base64(key, |one| is_invisible(one) || one == ' ')
 }
 
-/// Like [`key_text`], but allows line breaks and tabs.
+/// Like [`key_text`], but allows line breaks, tabs and the format characters that prose and emoji contain.
 pub fn value_text(value: &[u8]) -> Cow<'_, str> {
     text_or_base64(value, |one| {
         one.is_control() && !matches!(one, '\n' | '\r' | '\t')
     })
+}
+
+/// Whether terminals and browsers act on the character instead of showing it. Such a character can make a key look like
+/// another one: U+200B has no width, and U+202E reverses the rest of the line.
+fn is_invisible(character: char) -> bool {
+    use GeneralCategory::{Control, Format, LineSeparator, ParagraphSeparator};
+    if character.is_ascii() {
+        return character.is_ascii_control();
+    }
+    matches!(
+        character.general_category(),
+        Control | Format | LineSeparator | ParagraphSeparator
+    )
+}
+
+/// Writes the invisible characters of compact JSON as `\uXXXX`. A parser reads the same strings as before.
+pub fn escape_json(json: String) -> String {
+    if !json.contains(is_invisible) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        if is_invisible(character) {
+            for unit in character.encode_utf16(&mut [0; 2]) {
+                let _ = write!(escaped, "\\u{unit:04x}");
+            }
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 fn text_or_base64(bytes: &[u8], is_refused: fn(char) -> bool) -> Cow<'_, str> {
@@ -75,6 +107,9 @@ mod tests {
             (b"\xff", "base64:/w=="),
             (b"a\r\n", "base64:YQ0K"),
             ("\u{9b}31m".as_bytes(), "base64:wpszMW0="),
+            ("a\u{202e}".as_bytes(), "base64:YeKArg=="),
+            ("\u{2028}".as_bytes(), "base64:4oCo"),
+            ("e\u{301}".as_bytes(), "e\u{301}"),
             (b"base64:YQ==", "base64:YmFzZTY0OllRPT0="),
         ] {
             assert_eq!(key_text(key), text);
@@ -83,6 +118,14 @@ mod tests {
         assert_eq!(parse_key_text(b"base64:x"), None);
         assert_eq!(value_text(b"a\r\n\tb"), "a\r\n\tb");
         assert_eq!(value_text(b"\0"), "base64:AA==");
+    }
+
+    #[test]
+    fn json_has_no_invisible_characters() {
+        assert_eq!(
+            escape_json("[\"\u{e9}\u{7f}\u{9b}\u{202e}\u{e0041}\"]".to_owned()),
+            "[\"\u{e9}\\u007f\\u009b\\u202e\\udb40\\udc41\"]"
+        );
     }
 
     #[test]

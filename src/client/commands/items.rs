@@ -333,7 +333,7 @@ pub(crate) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
         let text = match prefix {
             _ if !context.is_terminal() => String::new(),
             None => "all items deleted\n".to_owned(),
-            Some(prefix) => format!("all items of {prefix} deleted\n"),
+            Some(prefix) => format!("all items of {} deleted\n", shown(prefix.as_bytes())),
         };
         if let Some(prefix) = prefix {
             json["prefix"] = json!(prefix);

@@ -12,7 +12,7 @@ use crate::client::connection::reply_error;
 use crate::client::connection::server_clock::unix_now;
 use crate::client::key::{Key, key_prefix, shown, with_bytes};
 use crate::client::key_file::KeyTextFile;
-use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
+use crate::client::{CliContext, ClientConnection, ClientError, ClientResult, json_line};
 use crate::protocol::client::archive::ListedItem;
 use crate::protocol::client::{Fields, Reply, is_key};
 use crate::report::figures::FigureKind;
@@ -65,7 +65,7 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
             }
             left -= 1;
             if context.json {
-                let _ = writeln!(out, "{}", object(&item));
+                out.push_str(&json_line(&object(&item)));
             } else if options.long {
                 out.push_str(&long(&item, now, is_terminal));
             } else {

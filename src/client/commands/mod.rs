@@ -251,7 +251,7 @@ Examples:
     Inspect(keys::Inspect),
     /// Print the keys of all items, one per line, unsorted
     #[command(after_help = format!("\
-Keys that are not text, or contain spaces or control characters, are printed as base64:TEXT. Every command \
+Keys that are not text, or contain spaces or invisible characters, are printed as base64:TEXT. Every command \
 accepts this form. --json prints one object per line.
 
 The keys of a memcached are first collected in a temporary file, because a slow reader would harm that server. \

@@ -25,7 +25,6 @@ use signal_hook::iterator::Signals;
 
 use super::checksum;
 use super::reader::{Archive, GZIP_MAGIC, is_unmarked_end};
-use crate::client::connection::text;
 use crate::client::key::{Key, shown};
 use crate::client::output::progress::TransferProgress;
 use crate::client::pair::PairStats;
@@ -195,7 +194,7 @@ fn store_all(
     let mut value = Vec::new();
     if let Some(after) = after {
         let missing = || {
-            let key = text(after);
+            let key = shown(after);
             ClientError::NamesNotFound(format!("{key} in the archive; nothing was stored"))
         };
         while archive.next(&mut value)?.ok_or_else(missing)?.key != after {}
