@@ -1,8 +1,4 @@
-//! Encryption of items on disk with AES-256-GCM (`-o ext_key_file`): values on flash, and snapshots.
-//!
-//! Each snapshot has its own random salt, and the flash tier gets a new one whenever it starts empty. The key is
-//! derived from the salt and the secret in the key file, so a nonce only has to be unique among the data that shares a
-//! salt.
+//! The daemon's use of `-o ext_key_file`: loads the key, and encrypts snapshots. The cipher is in `src/encryption.rs`.
 //!
 //! Format of an encrypted snapshot:
 //!
@@ -16,54 +12,25 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
-use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
-
 use crate::config::Config;
+pub(crate) use crate::encryption::StorageSecret;
+use crate::encryption::{Cipher, KeyId, TAG_SIZE, part_nonce};
 use crate::start_error::StartError;
 use crate::util::atomic_file;
-
-/// Minimum size of the key file, in bytes.
-const SECRET_SIZE_MIN: usize = 32;
-
-/// Maximum size of the key file, in bytes.
-const SECRET_SIZE_MAX: u64 = 4096;
 
 /// Error text for data whose key was not derived from the configured secret.
 const OTHER_KEY: &str = "it is encrypted; set -o ext_key_file to the key that it was written \
     with, or remove the file";
 
-pub(crate) const TAG_SIZE: usize = 16;
-
-pub(crate) const NONCE_SIZE: usize = 12;
-
 const MAGIC: &[u8; 16] = b"larder aes 0001\n";
 
 /// Size of the file header: magic, salt and key id.
-const HEAD_SIZE: usize = 64;
+const HEAD_SIZE: usize = MAGIC.len() + KeyId::SIZE;
 
 /// Plaintext bytes per encrypted part of a file.
 const PART_SIZE: usize = 64 << 10;
 
 const SEALED_PART_SIZE: u64 = (PART_SIZE + TAG_SIZE) as u64;
-
-/// The secret in `ext_key_file`.
-pub(crate) struct StorageSecret(Zeroizing<Vec<u8>>);
-
-/// Identifies an encryption key without revealing it.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) struct KeyId {
-    salt: [u8; 32],
-    id: [u8; 16],
-}
-
-/// The key derived for one salt.
-pub(crate) struct Cipher {
-    key: LessSafeKey,
-    pub(crate) id: KeyId,
-}
 
 impl StorageSecret {
     /// Reads the key file. `None` if none is configured.
@@ -71,99 +38,20 @@ impl StorageSecret {
         let Some(path) = &config.storage_key_file else {
             return Ok(None);
         };
-        let fail = |cause: String| StartError::file("-o ext_key_file", path, cause);
-        let secret = atomic_file::read(path, SECRET_SIZE_MAX).map(Zeroizing::new);
-        let secret = secret.map_err(|error| fail(error.to_string()))?;
-        if secret.len() < SECRET_SIZE_MIN {
-            let advice = format!(
-                "a key needs at least {SECRET_SIZE_MIN} bytes; create one: openssl rand -out FILE 32"
-            );
-            return Err(fail(advice));
-        }
+        let secret =
+            Self::read(path).map_err(|error| StartError::file("-o ext_key_file", path, error))?;
         if atomic_file::is_world_readable(path) {
             let path = path.display();
             log::warn!("all users of this host can read the key, run chmod o=  file={path}");
         }
-        Ok(Some(Arc::new(Self(secret))))
-    }
-
-    /// Derives the key for a salt.
-    fn cipher(&self, salt: [u8; 32]) -> io::Result<Cipher> {
-        let secret = Salt::new(HKDF_SHA256, &salt).extract(&self.0);
-        let derive = |purpose: &[u8]| {
-            let mut derived = Zeroizing::new([0; 32]);
-            let filled = secret
-                .expand(&[purpose], HKDF_SHA256)
-                .and_then(|key| key.fill(&mut *derived));
-            filled.map(|()| derived)
-        };
-        let keys = derive(b"key").and_then(|key| {
-            let key = UnboundKey::new(&AES_256_GCM, &*key)?;
-            Ok((key, derive(b"id")?))
-        });
-        let (key, derived) = keys.map_err(|_| io::Error::other("the key cannot be derived"))?;
-        let mut id = [0; 16];
-        id.copy_from_slice(&derived[..16]);
-        Ok(Cipher {
-            key: LessSafeKey::new(key),
-            id: KeyId { salt, id },
-        })
-    }
-
-    pub(crate) fn new_cipher(&self) -> io::Result<Cipher> {
-        let mut salt = [0; 32];
-        getrandom::fill(&mut salt).map_err(io::Error::other)?;
-        self.cipher(salt)
+        Ok(Some(Arc::new(secret)))
     }
 
     /// Derives the key with this id. Fails if there is no secret, or if the key came from a different one.
     pub(crate) fn find_cipher(secret: Option<&Self>, id: &KeyId) -> io::Result<Cipher> {
-        let cipher = secret.map(|secret| secret.cipher(id.salt)).transpose()?;
-        let cipher = cipher.filter(|cipher| cipher.id == *id);
+        let cipher = secret.and_then(|secret| secret.cipher_with(id));
         cipher.ok_or_else(|| io::Error::other(OTHER_KEY))
     }
-}
-
-impl Cipher {
-    /// Encrypts `content[begin..]` in place and appends the tag. `head` is authenticated but not encrypted. A nonce
-    /// must never be used twice.
-    pub(crate) fn seal(
-        &self,
-        nonce: [u8; NONCE_SIZE],
-        head: &[u8],
-        content: &mut Vec<u8>,
-        begin: usize,
-    ) {
-        let nonce = Nonce::assume_unique_for_key(nonce);
-        let sealed = &mut content[begin..];
-        match self
-            .key
-            .seal_in_place_separate_tag(nonce, Aad::from(head), sealed)
-        {
-            Ok(tag) => content.extend_from_slice(tag.as_ref()),
-            // Sealing fails only for inputs of many gigabytes.
-            Err(_) => content.truncate(begin),
-        }
-    }
-
-    /// Decrypts `content`, which ends with the tag, in place. Returns the plaintext size, or `None` if
-    /// the data was modified.
-    pub(crate) fn open(
-        &self,
-        nonce: [u8; NONCE_SIZE],
-        head: &[u8],
-        content: &mut [u8],
-    ) -> Option<usize> {
-        let nonce = Nonce::assume_unique_for_key(nonce);
-        let opened = self.key.open_in_place(nonce, Aad::from(head), content);
-        opened.ok().map(|opened| opened.len())
-    }
-}
-
-fn part_nonce(part: u64) -> [u8; NONCE_SIZE] {
-    let mut nonce = [0; NONCE_SIZE];
-    nonce[..8].copy_from_slice(&part.to_le_bytes());
-    nonce
 }
 
 /// Encrypts a file that is written sequentially.
@@ -185,8 +73,7 @@ impl PartWriter {
 
     /// The file header, which must be written first.
     pub(crate) fn head(&self) -> Vec<u8> {
-        let KeyId { salt, id } = self.cipher.id;
-        [&MAGIC[..], &salt, &id].concat()
+        [&MAGIC[..], &self.cipher.id.to_bytes()].concat()
     }
 
     /// Adds plaintext, and returns the encrypted parts that it has completed, if any.
@@ -236,16 +123,9 @@ pub(crate) fn cipher_of(file: &File, secret: Option<&StorageSecret>) -> io::Resu
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
         other => other?,
     }
-    let (magic, rest) = head.split_at(MAGIC.len());
-    if magic != MAGIC {
+    let Some(id) = head.strip_prefix(MAGIC).and_then(KeyId::from_bytes) else {
         return Ok(None);
-    }
-    let mut id = KeyId {
-        salt: [0; 32],
-        id: [0; 16],
     };
-    id.salt.copy_from_slice(&rest[..32]);
-    id.id.copy_from_slice(&rest[32..]);
     StorageSecret::find_cipher(secret, &id).map(Some)
 }
 
@@ -315,7 +195,9 @@ mod tests {
     use super::*;
 
     fn secret(text: &[u8]) -> StorageSecret {
-        StorageSecret(Zeroizing::new(text.to_vec()))
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(text).unwrap();
+        StorageSecret::read(file.path()).unwrap()
     }
 
     fn encrypted(secret: &StorageSecret, content: &[u8]) -> File {

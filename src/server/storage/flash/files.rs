@@ -30,10 +30,10 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 use rustix::io::{ReadWriteFlags, preadv2};
 use serde::{Deserialize, Serialize};
 
-use super::super::encryption::{Cipher, KeyId, NONCE_SIZE, StorageSecret, TAG_SIZE};
 use super::super::memcached_files;
 use super::super::sparse_file::first_data;
 use crate::config::flash::FlashConfig;
+use crate::encryption::{Cipher, KeyId, NONCE_SIZE, StorageSecret, TAG_SIZE};
 use crate::limits::FLASH_WINDOW_SIZE;
 use crate::server::accept::connection_limit::LogLimit;
 use crate::start_error::StartError;
