@@ -179,6 +179,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "number and total size of the snapshots that are preserved because they were not loaded completely",
             ),
             (
+                "encryption_key_file",
+                "path of `-o ext_key_file`, with which `larder dump` encrypts archives",
+            ),
+            (
                 "tls_certificate_starts",
                 "start of the certificate's validity, in Unix time",
             ),
