@@ -312,8 +312,11 @@ the items that a rebalance migrates during the dump.
 FILE is replaced when the dump is complete. An interrupted dump leaves a partial archive in FILE.new, which --resume \
 completes. In a directory, each dump is a new file, such as backup-2026-12-31T235959Z.larder.
 
-With --gzip, that name ends in .larder.gz, and --keep counts both kinds of backups. --resume then needs space beside \
-FILE to compress its items again.
+With --gzip, that name ends in .larder.gz, and --keep counts both kinds of backups.
+
+If a server has an ext-key-file, the archive is encrypted with the file of that name on this host, also on standard \
+output. The dump fails if it cannot read that file. With --gzip or encryption, --resume needs space beside FILE to \
+write its items again.
 
 If some of several servers fail, they are reported and the items of the others are saved. The exit code is then \
 nonzero, and --keep deletes nothing.
@@ -334,15 +337,18 @@ Existing items are kept, and the exit code is then 1. Pass --add to accept that,
 archive has a key twice, the later entry wins, except with --add. To recognize such keys, a load without either option \
 needs 16 bytes per item in a temporary file, as described for dump, and up to 112 once it finds an existing key.
 
-The input can be several archives in a row, either all compressed or none. Text dumps, as from `memcached-tool dump`, \
+The input can be several archives in a row, if all or none are compressed, and all or none encrypted. \
+Text dumps, as from `memcached-tool dump`, \
 are loaded too, but the exit code is then 5, because they have no end marker.
 
 With several servers or --cluster, name your client library with --placement. Each item goes to the server that this \
 library hashes it to. All servers must be reachable when the load starts.
 
-An archive can be compressed with gzip. Such a file is verified first, and nothing is stored if it is damaged. A pipe \
-can only be verified after its items are stored. If an archive is truncated, the readable items are stored and the \
-command fails.
+An encrypted archive records the path of its key. If the key is somewhere else on this host, name it with --key-file.
+
+A compressed or encrypted file is verified first, and nothing is stored if it is damaged. From a pipe, an encrypted \
+archive is stored up to the damage, and an unencrypted one can only be verified after its items are stored. If an \
+archive is truncated, the readable items are stored and the command fails.
 
 Examples:
   larder load --add items.larder

@@ -1,11 +1,11 @@
-//! Runs the commands of the guide to backups, and its script for encryption.
+//! Runs the commands of the guide to backups.
 //!
 //! Only directories, hosts and ports are replaced.
 
 use std::path::Path;
 use std::process::Command;
 
-use super::example;
+use crate::stored_files::{expect_items, stored_file};
 use crate::support::Server;
 use crate::support::cli::{larder, larder_ok, shell_command};
 use crate::support::code_block::code_blocks;
@@ -81,56 +81,45 @@ fn blocks_of(section: &str) -> Vec<String> {
         .collect()
 }
 
-/// Runs commands of the page against `server`, with `directory` in place of the system's directories.
+/// Runs commands of the page against `server`, with `directory` in place of `/etc/larder`.
 fn run_in(directory: &Path, server: &Server, commands: &str) -> (Option<i32>, String) {
-    // The group `larder` exists only where the package is installed.
-    let commands = commands
-        .replace("-g larder", "")
-        .replace("/etc/larder", ".")
-        .replace("/var/lib/larder/backup", ".");
+    let commands = commands.replace("/etc/larder", ".");
     let program = shell_command();
     let script = format!("set -e\nlarder() {{ {program} \"$@\"; }}\n{commands}");
     let mut shell = Command::new("bash");
     shell.args(["-c", &script]).current_dir(directory);
     shell.env("LARDER_SERVER", server.address().to_string());
-    shell.env("LARDER_BACKUP_OPTIONS", "");
-    shell.env("LARDER_BACKUP_KEEP", "1");
     run(&mut shell, "")
 }
 
 #[test]
-fn encrypted_backups_are_rotated_and_restored() {
-    needs!("openssl");
-    let [create_key, back_up, restore] = &blocks_of("Encrypt backups")[..] else {
-        panic!("expected blocks for the key, the backup and the restore");
-    };
-    let daily = &example("backup-encrypted.sh");
+fn a_backup_is_encrypted_and_restored_with_a_named_key() {
     let directory = tempfile::tempdir().expect("a directory");
-    let directory = directory.path();
-    let succeed = |server: &Server, commands: &str| {
-        let (code, text) = run_in(directory, server, commands);
-        assert_eq!(code, Some(0), "{commands}: {text}");
-        text
-    };
-    let source = Server::start(&[]);
+    std::fs::write(directory.path().join("key"), [7; 32]).expect("a key");
+    let [source, target] = [(); 2].map(|()| Server::start(&[]));
     larder_ok(&source.address().to_string(), &["set", "card", "secret"]);
-    succeed(&source, create_key);
-    succeed(&source, back_up);
-
-    // A failed dump must not replace the last good backup.
-    let old = directory.join("backup-2000-01-01T000000Z.larder.gz.enc");
-    std::fs::write(&old, "").expect("an old backup");
-    let (code, text) = run_in(directory, &Server::start(&["-X"]), daily);
-    assert_ne!(code, Some(0), "{text}");
-    assert!(old.exists());
-    succeed(&source, daily);
-    assert!(!old.exists());
-
-    for file in ["backup.larder.gz.enc", "backup-*.enc"] {
-        assert_eq!(succeed(&source, &format!("head -c 8 {file}")), "Salted__");
-        let target = Server::start(&[]);
-        succeed(&target, &restore.replace("backup.larder.gz.enc", file));
-        let address = target.address().to_string();
-        assert_eq!(larder_ok(&address, &["get", "card"]), "secret");
+    let commands = &blocks_of("Encrypt backups")[0];
+    for (server, command) in [&source, &target].into_iter().zip(commands.lines()) {
+        let (code, text) = run_in(directory.path(), server, command);
+        assert_eq!(code, Some(0), "{command}: {text}");
     }
+    let address = target.address().to_string();
+    assert_eq!(larder_ok(&address, &["get", "card"]), "secret");
+}
+
+#[test]
+fn a_backup_that_openssl_has_encrypted_is_restored() {
+    needs!("openssl");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = |name: &str| directory.path().join(name);
+    std::fs::write(file("backup.key"), "5e".repeat(32) + "\n").expect("a key");
+    std::fs::copy(
+        stored_file("dump-openssl-0.13.0"),
+        file("backup.larder.gz.enc"),
+    )
+    .expect("a copy");
+    let target = Server::start(&[]);
+    let (code, text) = run_in(directory.path(), &target, &blocks_of("Encrypt backups")[1]);
+    assert_eq!(code, Some(0), "{text}");
+    expect_items(&target, false);
 }

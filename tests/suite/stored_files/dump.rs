@@ -1,8 +1,8 @@
 //! Stored archives of `larder dump`.
 
-use super::{expect_items, stored_file};
-use crate::support::Server;
+use super::{CHANGED, expect_items, stored_file};
 use crate::support::cli::{larder, larder_ok};
+use crate::support::{Server, path_text, text_file};
 
 /// A stored archive.
 fn archive(release: &str) -> String {
@@ -27,7 +27,22 @@ fn archives_of_all_releases_load_whole() {
     }
 }
 
-/// Archives have no number of their format, so it cannot change.
+#[test]
+fn an_encrypted_archive_loads_whole_and_changes_only_with_its_number() {
+    let key = text_file(&"k".repeat(32));
+    let key = ["--key-file", path_text(key.path())];
+    let stored = std::fs::read(stored_file("dump-encrypted-001")).expect("an archive");
+    let server = Server::start(&["-m", "8"]);
+    let address = server.address().to_string();
+    let loaded = larder(&address, &[&["load"], &key[..]].concat(), &stored);
+    assert!(loaded.status.success(), "{loaded:?}");
+    expect_items(&server, false);
+    let written = larder(&address, &[&["dump"], &key[..]].concat(), b"").stdout;
+    // Salt and id of the key follow.
+    assert_eq!(written[..16], stored[..16], "{CHANGED}");
+}
+
+/// Unencrypted archives have no number of their format, so it cannot change.
 #[test]
 fn archives_are_written_in_the_format_of_the_newest_release() {
     let newest = archive("0.2.0");

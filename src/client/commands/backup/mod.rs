@@ -3,9 +3,11 @@
 //! `dump.rs` and `load/` stream items to and from an archive over an ordinary connection, so they also work with
 //! memcached. `snapshot.rs` only asks larderd to write its own snapshot file. Start reading at `dump.rs`.
 
+mod archive_key;
 mod checksum;
 pub(super) mod dump;
 mod encoding;
+mod encryption;
 pub(super) mod load;
 mod reader;
 mod resume;

@@ -141,7 +141,8 @@ fn is_progress(line: &[u8]) -> bool {
             && memchr::memmem::find(line, b", written in ").is_some()
 }
 
-/// Converts a read error. Only the gzip decoder reports `UnexpectedEof`, and it means that the archive is truncated.
+/// Converts a read error. Only decompression and decryption report `UnexpectedEof`, which means
+/// that the archive is truncated.
 fn failed_read(cause: io::Error) -> ClientError {
     match cause.kind() {
         io::ErrorKind::UnexpectedEof => incomplete(),

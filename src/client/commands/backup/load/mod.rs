@@ -1,15 +1,15 @@
 //! `larder load`: stores the items of an archive.
 //!
 //! This file opens the input and reports the result. `loader.rs` distributes the records, `target.rs` stores them in
-//! one server, and `stored_keys.rs` tells the items of this load from those of clients. Gzipped archives are
-//! decompressed on the fly, after `checksum.rs` has verified them.
+//! one server, and `stored_keys.rs` tells the items of this load from those of clients. Archives are
+//! decrypted and decompressed on the fly, after `checksum.rs` has verified them.
 
 mod loader;
 mod stored_keys;
 mod target;
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, BufRead, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::exit;
@@ -17,14 +17,15 @@ use std::sync::Arc;
 use std::thread;
 
 use clap::Args;
-use flate2::bufread::MultiGzDecoder;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
+use super::archive_key::ArchiveKey;
 use super::checksum;
-use super::reader::{Archive, GZIP_MAGIC, is_unmarked_end};
+use super::encoding::{ArchiveFormat, DecodedArchive};
+use super::reader::{Archive, is_unmarked_end};
 use crate::client::key::{Key, shown};
 use crate::client::output::progress::TransferProgress;
 use crate::client::pair::PairStats;
@@ -34,9 +35,6 @@ use crate::report::units;
 use loader::{ArchiveLoader, BatchState};
 use target::Target;
 
-/// Size of the input buffer, in bytes.
-const INPUT_SIZE: usize = 256 << 10;
-
 /// Returns the file named on the command line, or `None` for standard input or output (no argument, or `-`).
 pub(crate) fn named_file(file: Option<&Path>) -> Option<&Path> {
     file.filter(|path| path.as_os_str() != "-")
@@ -44,7 +42,7 @@ pub(crate) fn named_file(file: Option<&Path>) -> Option<&Path> {
 
 #[derive(Args)]
 pub(crate) struct LoadArgs {
-    /// Input file, optionally gzip-compressed [default: -, standard input]
+    /// Input file, optionally compressed or encrypted [default: -, standard input]
     file: Option<PathBuf>,
     /// Succeed although items exist already, and skip stale ones of the archive
     #[arg(long)]
@@ -55,6 +53,9 @@ pub(crate) struct LoadArgs {
     /// Skip all items up to and including this key; an interrupted load prints it
     #[arg(long, value_name = "KEY")]
     after: Option<Key>,
+    /// Load only an archive that is encrypted with the key in this file
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
 }
 
 impl LoadArgs {
@@ -92,7 +93,11 @@ struct LoadCounts {
 }
 
 /// Opens the file, or else standard input. Returns it with its size, or with 0 if that is unknown.
-fn open_verified(context: &CliContext, file: Option<&Path>) -> ClientResult<(Box<dyn Read>, u64)> {
+fn open_verified(
+    context: &CliContext,
+    file: Option<&Path>,
+    key: Option<&ArchiveKey>,
+) -> ClientResult<(Box<dyn Read>, u64)> {
     Ok(match file {
         None if io::stdin().is_terminal() => {
             return Err(ClientError::usage(
@@ -101,7 +106,7 @@ fn open_verified(context: &CliContext, file: Option<&Path>) -> ClientResult<(Box
         }
         None => {
             let stdin = io::stdin().as_fd().try_clone_to_owned()?;
-            checksum::verify_file(context, &stdin.into())?;
+            checksum::verify_file(context, &stdin.into(), key)?;
             (Box::new(io::stdin().lock()), 0)
         }
         Some(path) if path.is_dir() => {
@@ -113,7 +118,7 @@ fn open_verified(context: &CliContext, file: Option<&Path>) -> ClientResult<(Box
         }
         Some(path) => {
             let file = File::open(path).map_err(ClientError::file(path))?;
-            checksum::verify_file(context, &file)?;
+            checksum::verify_file(context, &file, key)?;
             let size = file.metadata().map_err(ClientError::file(path))?.len();
             (Box::new(file), size)
         }
@@ -122,19 +127,23 @@ fn open_verified(context: &CliContext, file: Option<&Path>) -> ClientResult<(Box
 
 pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> {
     let file = named_file(options.file.as_deref());
-    let (input, mut total) = open_verified(context, file)?;
-    let mut input = BufReader::with_capacity(INPUT_SIZE, input);
-    let is_compressed = input.fill_buf()?.first() == Some(&GZIP_MAGIC);
-    let input: Box<dyn BufRead> = match is_compressed {
-        true => {
-            // The uncompressed size is unknown, so progress has no percentage.
-            total = 0;
-            let plain = MultiGzDecoder::new(input);
-            Box::new(BufReader::with_capacity(INPUT_SIZE, plain))
-        }
-        false => Box::new(input),
-    };
-    let mut archive = Archive::new(input);
+    let key = options
+        .key_file
+        .as_deref()
+        .map(ArchiveKey::named)
+        .transpose()?;
+    let (input, size) = open_verified(context, file, key.as_ref())?;
+    let mut input = DecodedArchive::open(input, key.as_ref())?;
+    if key.is_some() && !input.is_encrypted && !input.records.fill_buf()?.is_empty() {
+        return Err(ClientError::local(
+            "the archive is not encrypted, so anyone could have written it; if you trust it, omit --key-file",
+        ));
+    }
+    let is_compressed = input.format == ArchiveFormat::Gzip;
+    // The uncompressed size is unknown, so progress has no percentage.
+    let total = if is_compressed { 0 } else { size };
+    let can_yield_wrong_values = is_compressed && !input.is_encrypted;
+    let mut archive = Archive::new(input.records);
     let loader = Arc::new(Mutex::new(ArchiveLoader::new(context, options.mode())?));
     report_interrupt(context, &loader)?;
     context.progress.clear();
@@ -144,7 +153,7 @@ pub(crate) fn run(context: &CliContext, options: &LoadArgs) -> ClientResult<()> 
     let after = options.after.as_deref();
     let mut result = store_all(&mut archive, &loader, after, progress_shown);
     let mut loader = loader.lock();
-    if is_compressed
+    if can_yield_wrong_values
         && let Err(error) = &result
         && checksum::is_damage(error)
         && loader.stored_up_to.take().is_some()

@@ -1,5 +1,7 @@
 //! `larder dump` and `load` between larderd and memcached.
 
+mod encryption;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
