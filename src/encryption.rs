@@ -51,6 +51,14 @@ impl StorageSecret {
         Ok(Self(secret))
     }
 
+    /// A secret for data that nobody needs after this process has exited.
+    #[cfg(feature = "client")]
+    pub(crate) fn random() -> io::Result<Self> {
+        let mut secret = Zeroizing::new(vec![0; SECRET_SIZE_MIN]);
+        getrandom::fill(&mut secret).map_err(io::Error::other)?;
+        Ok(Self(secret))
+    }
+
     /// Derives the key for a salt.
     fn cipher(&self, salt: [u8; 32]) -> io::Result<Cipher> {
         let secret = Salt::new(HKDF_SHA256, &salt).extract(&self.0);

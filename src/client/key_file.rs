@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use rustix::fs::{Access, access};
 
 use crate::client::connection::key_listing::KeyListing;
+use crate::client::scratch_file::{ScratchReader, ScratchWriter};
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::protocol::client::archive::ListedItem;
 
@@ -27,7 +28,7 @@ const AGE_SAMPLE_COUNT: usize = 4096;
 /// Number of bytes that [`KeyTextFile`] prints at once, plus the rest of the line.
 const PRINTED_SIZE: u64 = 32 << 10;
 
-pub(crate) struct KeyFile(BufReader<File>);
+pub(crate) struct KeyFile(ScratchReader);
 
 impl KeyFile {
     /// Lists the wanted items of a server into a file. The listing is read in one go, because a slow reader harms
@@ -38,13 +39,13 @@ impl KeyFile {
         is_wanted: impl Fn(&[u8]) -> bool,
     ) -> ClientResult<Self> {
         let mut listing = KeyListing::begin(context, server)?;
-        let mut wanted = create()?;
+        let mut wanted = create_encrypted()?;
         while let Some(item) = listing.next()? {
             if is_wanted(&item.key) {
                 push(&mut wanted, &item)?;
             }
         }
-        Ok(Self(rewind(wanted)?))
+        wanted.into_reader().map(Self).map_err(failed)
     }
 
     /// The next item; `None` at the end.
@@ -77,7 +78,7 @@ impl KeyFile {
         sample.sort_unstable();
         let groups = sample.chunks(sample.len().div_ceil(AGE_GROUP_COUNT).max(1));
         let starts: Vec<_> = groups.skip(1).map(|group| group[0]).collect();
-        let files: ClientResult<Vec<_>> = (0..=starts.len()).map(|_| create()).collect();
+        let files: ClientResult<Vec<_>> = (0..=starts.len()).map(|_| create_encrypted()).collect();
         let mut files = files?;
         self.rewind()?;
         while let Some(item) = self.next()? {
@@ -86,7 +87,7 @@ impl KeyFile {
         }
         files
             .into_iter()
-            .map(|file| rewind(file).map(Self))
+            .map(|file| file.into_reader().map(Self).map_err(failed))
             .collect()
     }
 
@@ -114,7 +115,7 @@ impl KeyFile {
 /// The size of a record header: four `u64` values and one byte for the key length, which is at most 250.
 const HEAD_SIZE: usize = 33;
 
-fn push(file: &mut BufWriter<File>, item: &ListedItem) -> ClientResult<()> {
+fn push(file: &mut ScratchWriter, item: &ListedItem) -> ClientResult<()> {
     let size = u8::try_from(item.key.len()).map_err(|_| ClientError::unexpected(&item.key))?;
     let expires = item.expires.unwrap_or(0);
     let numbers = [expires, item.last_access, item.cas, item.size].map(u64::to_le_bytes);
@@ -149,11 +150,11 @@ impl FingerprintFile {
 }
 
 /// Formatted keys, which are printed when their listing is complete.
-pub(crate) struct KeyTextFile(BufWriter<File>);
+pub(crate) struct KeyTextFile(ScratchWriter);
 
 impl KeyTextFile {
     pub(crate) fn create() -> ClientResult<Self> {
-        create().map(Self)
+        create_encrypted().map(Self)
     }
 
     pub(crate) fn push(&mut self, text: &str) -> ClientResult<()> {
@@ -162,7 +163,7 @@ impl KeyTextFile {
 
     /// Breaks if standard output is closed.
     pub(crate) fn print(self, context: &CliContext) -> ClientResult<ControlFlow<()>> {
-        let mut file = rewind(self.0)?;
+        let mut file = self.0.into_reader().map_err(failed)?;
         loop {
             let mut lines = Vec::new();
             let mut part = (&mut file).take(PRINTED_SIZE);
@@ -174,6 +175,12 @@ impl KeyTextFile {
             }
         }
     }
+}
+
+fn create_encrypted() -> ClientResult<ScratchWriter> {
+    temporary_file()
+        .and_then(ScratchWriter::new)
+        .map_err(failed)
 }
 
 pub(super) fn create() -> ClientResult<BufWriter<File>> {
@@ -209,7 +216,7 @@ mod tests {
     #[test]
     fn groups_by_age_have_all_items_in_the_order_of_their_last_use() {
         for count in [0, 1, 31, 10_000] {
-            let mut writer = create().unwrap();
+            let mut writer = create_encrypted().unwrap();
             for number in 0..count {
                 let rank = number * 7919 % count;
                 let item = ListedItem {
@@ -221,7 +228,7 @@ mod tests {
                 push(&mut writer, &item).unwrap();
             }
             let mut next = 0;
-            for mut group in KeyFile(rewind(writer).unwrap()).by_age().unwrap() {
+            for mut group in KeyFile(writer.into_reader().unwrap()).by_age().unwrap() {
                 let items = std::iter::from_fn(|| group.next().unwrap());
                 let mut ranks: Vec<_> = items.map(|it| it.last_access * 3000 + it.cas).collect();
                 ranks.sort_unstable();
@@ -249,11 +256,11 @@ mod tests {
                 ..ListedItem::default()
             },
         ];
-        let mut writer = create().unwrap();
+        let mut writer = create_encrypted().unwrap();
         for item in &items {
             push(&mut writer, item).unwrap();
         }
-        let mut file = KeyFile(rewind(writer).unwrap());
+        let mut file = KeyFile(writer.into_reader().unwrap());
         for item in items {
             assert_eq!(file.next().unwrap(), Some(item));
         }
