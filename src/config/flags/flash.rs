@@ -34,8 +34,8 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "ext-key-file",
         extended: Some("ext_key_file"),
-        help: "Encrypt snapshots and values on flash with AES-256-GCM, using the key in this file. The key must have \
-               at least 32 bytes. Create one with `openssl rand -out FILE 32`.",
+        help: "Encrypt snapshots, backups and values on flash with AES-256-GCM, using the key in this file. The key \
+               must have at least 32 bytes. Create one with `openssl rand -out FILE 32`.",
         ..text!("FILE", storage_key_file)
     },
     Setting {

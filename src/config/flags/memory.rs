@@ -2,6 +2,7 @@
 
 use super::{INT_MAX, ROW, Setting, SettingKind, stat, stat_as, stat_or};
 use crate::config::container::AUTO;
+use crate::config::date::Date;
 use crate::config::value::{self, Result, expected, format_bool, seconds, show_bytes, show_option};
 use crate::config::{ITEM_SIZE_MAX_HIGH, ITEM_SIZE_MAX_LOW, SLAB_PAGE_SIZE};
 use crate::store::{LruPolicy, PrefixTimeError, PrefixTimes};
@@ -177,6 +178,15 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Discard a snapshot that is older than this, such as 1h, instead of loading it. Cannot be combined with \
                --snapshot-interval. 0 loads a snapshot of any age.",
         ..integer!("SECONDS", snapshot_once_s, 0..=31_536_000)
+    },
+    Setting {
+        name: "snapshot-unencrypted-until",
+        help: "Load an unencrypted snapshot despite --ext-key-file, up to and including this day in UTC, such as \
+               2026-12-31. Set it when you add a key. Afterwards larderd refuses such a snapshot, which anyone could \
+               have written.",
+        ..field! { "DATE", snapshot_unencrypted_until,
+            |text| Some(Date::parse(text)?), |date| show_option(date.as_ref())
+        }
     },
     Setting {
         name: "snapshot-rate",
