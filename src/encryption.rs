@@ -25,6 +25,7 @@ pub(crate) const TAG_SIZE: usize = 16;
 pub(crate) const NONCE_SIZE: usize = 12;
 
 /// The contents of a key file.
+#[derive(Clone)]
 pub(crate) struct StorageSecret(Zeroizing<Vec<u8>>);
 
 /// Identifies an encryption key without revealing it.

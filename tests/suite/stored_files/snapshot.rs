@@ -3,7 +3,8 @@
 use std::fs;
 
 use super::{CHANGED, expect_items, stop, stored_file, unpacked};
-use crate::support::{Server, path_text};
+use crate::support::server::run;
+use crate::support::{Server, path_text, text_file};
 
 /// The bytes before the first item. Size and checksum of the first block depend on the items.
 pub(super) fn beginning(snapshot: &[u8]) -> Vec<u8> {
@@ -21,6 +22,46 @@ fn snapshots_of_all_releases_open_whole() {
         fs::copy(stored_file(&format!("snapshot-{release}")), &file).expect("a copy");
         let server = Server::start(&["-v", "-m", "4", "--snapshot", path_text(&file)]);
         expect_items(&server, true);
+    }
+}
+
+#[test]
+fn with_a_key_an_unencrypted_snapshot_is_refused_until_it_is_converted_whole() {
+    let key = text_file(&"k".repeat(32));
+    for release in ["0.1.0", "0.2.0", "003"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let file = folder.path().join("snapshot");
+        let plain = fs::read(stored_file(&format!("snapshot-{release}"))).expect("a snapshot");
+        fs::write(&file, &plain).expect("a copy");
+        let flags = [
+            "-m",
+            "4",
+            "--snapshot",
+            path_text(&file),
+            "--ext-key-file",
+            path_text(key.path()),
+        ];
+        let expired = "--snapshot-unencrypted-until=2020-01-01";
+        let mut advice = String::new();
+        for more in [&["--check-config"][..], &[], &[expired]] {
+            let ended = run(
+                &[&["-u", "root", "-p", "-1"], &flags[..], more].concat(),
+                &[],
+            );
+            assert_eq!(ended.code, Some(1), "{more:?}: {}", ended.stderr);
+            assert!(fs::read(&file).expect("a snapshot") == plain);
+            let mut words = ended.stderr.split(' ');
+            let option = words.find(|word| word.starts_with("--snapshot-unencrypted-until="));
+            option.expect("advice").clone_into(&mut advice);
+        }
+        stop(Server::start(&[&flags[..], &[&advice]].concat()));
+        assert!(
+            fs::read(&file)
+                .expect("a snapshot")
+                .starts_with(b"larder aes")
+        );
+        assert_eq!(fs::read_dir(&folder).expect("a folder").count(), 1);
+        expect_items(&Server::start(&flags), true);
     }
 }
 

@@ -1,0 +1,58 @@
+//! Decides how a snapshot is decrypted, and whether an unencrypted one may be read.
+//!
+//! With a key, an unencrypted snapshot is refused, because whoever can write the file could otherwise plant values.
+//! larderd then does not start, as with a wrong key. Starting empty would lose the items, and leave their plain text on
+//! the disk as a preserved snapshot.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::super::encryption::cipher_of;
+use crate::config::Config;
+use crate::config::date::Date;
+use crate::encryption::{Cipher, StorageSecret};
+use crate::store::snapshot::{MARK_SIZE, is_snapshot};
+use crate::util::atomic_file;
+
+pub(super) struct SnapshotKey {
+    pub(super) secret: Option<Arc<StorageSecret>>,
+    /// Decided once, so that a start cannot pass the check before midnight and fail to load after it.
+    accepts_unencrypted: bool,
+}
+
+impl SnapshotKey {
+    pub(super) fn new(config: &Config, secret: Option<Arc<StorageSecret>>) -> Self {
+        let today = Date::of(SystemTime::now());
+        let is_converting = config
+            .snapshot_unencrypted_until
+            .is_some_and(|last| today <= last);
+        Self {
+            accepts_unencrypted: secret.is_none() || is_converting,
+            secret,
+        }
+    }
+
+    /// Returns `None` if the file can be read without decryption. Fails if it belongs to another program, or does not
+    /// match the key.
+    pub(super) fn cipher_of(&self, file: &File) -> io::Result<Option<Cipher>> {
+        if let Some(cipher) = cipher_of(file, self.secret.as_deref())? {
+            return Ok(Some(cipher));
+        }
+        let mut mark = [0; MARK_SIZE];
+        let size = file.read_at(&mut mark, 0)?;
+        if size > 0 && !is_snapshot(&mark[..size]) {
+            return Err(io::Error::other(atomic_file::FOREIGN));
+        }
+        if size > 0 && !self.accepts_unencrypted {
+            let tomorrow = Date::of(SystemTime::now()).next();
+            return Err(io::Error::other(format!(
+                "it is not encrypted, although ext-key-file is set; if you have just added the key, also set \
+                 --snapshot-unencrypted-until={tomorrow} to convert it, or remove the file to start empty"
+            )));
+        }
+        Ok(None)
+    }
+}
