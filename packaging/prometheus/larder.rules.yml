@@ -306,7 +306,7 @@ groups:
           rule: reload
         annotations:
           summary: "The last reload of {{ $labels.instance }} failed"
-          description: "The previous credentials or settings still apply, and the next start may fail. Correct the error in the log (`journalctl -t larderd -p err`), then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
+          description: "The previous credentials or settings still apply, and the next start may fail. Do what the log says (`journalctl -t larderd -p err`), then send SIGHUP with `systemctl reload larderd`, or `kill -HUP 1` in a container."
 
       - alert: LarderSnapshotFails
         expr: increase(larder_snapshot_failures_total[1h]) > 0

@@ -29,7 +29,11 @@ impl Source {
         fill(&server, 30);
         let address = server.address().to_string();
         larder_ok(&address, &["set", "card", SECRET]);
-        let noise = larder(&address, &["set", "noise"], &incompressible(1, 300_000));
+        let noise = larder(
+            &address,
+            &["set", "noise"],
+            incompressible(300_000).as_bytes(),
+        );
         assert!(noise.status.success(), "{noise:?}");
         Self {
             directory,
