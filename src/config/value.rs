@@ -192,8 +192,8 @@ pub fn text(text: &str) -> Result<&str> {
     or_expected(text, "a value that is not empty")
 }
 
-/// Addresses separated by commas, each `[PREFIX:]...HOST[:PORT]`, a port on the default addresses, or the path of a Unix
-/// socket. Returns the paths separately.
+/// Addresses separated by commas, each `[PREFIX:]...HOST[:PORT]`, a port on the default addresses, or the path of a
+/// Unix socket. Returns the paths separately.
 pub fn listen(text: &str) -> Result<(Vec<Listen>, Vec<PathBuf>)> {
     let mut all = Vec::new();
     let mut paths = Vec::new();
