@@ -132,16 +132,19 @@ fn every_file_can_fail_a_reload() {
     damage_and_repair(&options, &authority.path("server", "key"), "certificates");
 }
 
+/// These are in the file, because on the command line they would contradict a `unix-socket` that a test adds later.
+const ANY_PORT: &str = "port -1\nudp-port 0\n";
+
 /// A reload that cannot apply such settings fails, even if a restart could.
 fn adds_protection(settings: &str) -> bool {
-    ["auth-file", "admin-token-file", "enable-ssl"]
+    ["auth-file", "admin-token-file", "enable-ssl", "unix-socket"]
         .iter()
         .any(|name| settings.starts_with(name))
 }
 
 #[test]
 fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
-    let config = text_file("");
+    let config = text_file(ANY_PORT);
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let [first, second] = directories.each_ref().map(|it| path_text(it.path()));
     let list = format!("{first}:{second}");
@@ -150,7 +153,8 @@ fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
         ("INVOCATION_ID", "1"),
         ("CREDENTIALS_DIRECTORY", second),
     ];
-    let server = Server::start_with(&["-v", "--config", path_text(config.path())], &environment);
+    let flags = ["-v", "--config", path_text(config.path())];
+    let server = Server::start_bare_with(&flags, &environment);
     let [valid, invalid] = ["app:secret\n", "user nobody +@none\n"].map(text_file);
     let [valid, invalid] = [&valid, &invalid].map(|file| path_text(file.path()));
     for (settings, is_usable) in [
@@ -190,10 +194,12 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
     if !is_root() {
         return skip("this test needs root");
     }
-    let config = text_file("");
+    let config = text_file(ANY_PORT);
     fs::set_permissions(config.path(), fs::Permissions::from_mode(0o644)).expect("a file");
     let unit = Unit::new();
-    let server = unit.start(&["-u", "nobody", "--config", path_text(config.path())]);
+    let path = path_text(config.path());
+    let flags = ["-v", "--admin=127.0.0.1:0", "-unobody", "--config", path];
+    let server = Server::start_bare_with(&flags, &unit.environment());
     let only_for_root = text_file("app:0123456789abcdef\n");
     let file = path_text(only_for_root.path());
     for (settings, is_usable) in [

@@ -43,10 +43,11 @@ const REFUSABLE: [&str; 4] = [
 ];
 
 /// A reload cannot apply these, and must not report success while the cache is less protected than its file says.
-const PROTECTIVE_SETTINGS: [&str; 5] = [
+const PROTECTIVE_SETTINGS: [&str; 6] = [
     "auth-file",
     "enable-sasl",
     "listen",
+    "unix-socket",
     "admin-token-file",
     "admin-tls",
 ];
