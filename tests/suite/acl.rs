@@ -187,7 +187,7 @@ fn flush_all_of_a_user_with_prefixes_deletes_the_items_of_these_prefixes() {
 
 #[test]
 fn a_reloaded_users_file_applies_to_connected_clients() {
-    let users = text_file("root:root\nuser root +@all\napp:pw\nspy:pw\n");
+    let users = text_file("root:root\napp:pw\nspy:pw\n");
     let server = start(&users, &[]);
     let mut root = server.connect();
     log_in(&mut root, "root", "root");
@@ -214,7 +214,7 @@ fn a_reloaded_users_file_applies_to_connected_clients() {
     root.ask("set secret 0 0 1\r\ny\r\n", "STORED\r\n");
     watcher.expect_close();
 
-    reload(&server, &users, "root:root\nuser root +@all\napp:other\n");
+    reload(&server, &users, "root:root\napp:other\n");
     app.send("get app1:x\r\n");
     app.expect_close();
     packets.send(Packet::new(GET, "app1:x").bytes(1));

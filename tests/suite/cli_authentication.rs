@@ -195,7 +195,7 @@ fn a_cleartext_password_needs_allow_cleartext() {
         (hashed("ann", "argon2id"), false),
     ] {
         let users = text_file(&users);
-        let flags = ["-l10.78.0.1", "-p11211", "-U0", "-sFOLDER/socket", "-S"];
+        let flags = ["-l10.78.0.1,FOLDER/socket", "-p11211", "-U0", "-S"];
         let flags = [&flags[..], &["-Y", path_text(users.path())]].concat();
         let _server = Server::start_inside(&network.0, &flags);
         let refused = |(code, text): (Option<i32>, String)| {

@@ -29,9 +29,9 @@ fn items_return_without_threads_that_restore_them() {
     needs!("strace");
     let folder = tempfile::tempdir().expect("a folder");
     let [memory, snapshot] = ["memory", "snapshot"].map(|name| folder.path().join(name));
-    // The snapshot is loaded after the threads for compression, maintenance and signals have started.
+    // The snapshot is loaded after the threads for compression, maintenance, handshakes and signals have started.
     for (flags, refused) in [
-        (["--snapshot", path_text(&snapshot)], "4"),
+        (["--snapshot", path_text(&snapshot)], "5"),
         (["-e", path_text(&memory)], "1"),
     ] {
         let flags = [&flags[..], &["-v", "-t", "1", "-m", "128"]].concat();
@@ -54,8 +54,8 @@ fn a_failed_start_keeps_the_items_of_a_warm_restart() {
     let memory = folder.path().join("memory");
     let flags = ["-v", "-t", "1", "-m", "8", "-e", path_text(&memory)];
     store(&flags);
-    // The threads for compression, maintenance, signals and clients.
-    for thread in ["1", "2", "3", "4"] {
+    // The threads for compression, maintenance, handshakes, signals and clients.
+    for thread in ["1", "2", "3", "4", "5"] {
         let mut command = Command::new("strace");
         remove_test_variables(&mut command);
         command.args(["-f", "-qq", "-o", "/dev/null"]);

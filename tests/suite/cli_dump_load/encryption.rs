@@ -31,7 +31,7 @@ impl Source {
         larder_ok(&address, &["set", "card", SECRET]);
         let noise = larder(
             &address,
-            &["set", "noise"],
+            &["set", "noise", "-"],
             incompressible(300_000).as_bytes(),
         );
         assert!(noise.status.success(), "{noise:?}");

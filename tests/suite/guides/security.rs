@@ -76,6 +76,7 @@ impl Host {
         let packaged = root().join("packaging/larderd.conf.example");
         let packaged = std::fs::read_to_string(packaged).expect("the packaged configuration");
         let file = host.directory.path().join("larderd.conf");
+        let packaged = packaged.replace("#-p 11211", "-p 11211");
         std::fs::write(file, host.localize(&packaged)).expect("a file");
         host
     }

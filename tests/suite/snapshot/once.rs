@@ -88,7 +88,7 @@ fn a_start_that_fails_after_the_load_keeps_the_items() {
     let output = fail_start(&setup, "-e inject=/^rename:error=EBUSY");
     assert!(output.contains("mark the snapshot as used"), "{output}");
     // The load needs no threads, but the workers do.
-    let output = fail_start(&setup, &refuse("4+"));
+    let output = fail_start(&setup, &refuse("5+"));
     assert!(output.contains("snapshot written"), "{output}");
     setup.start(&[]).connect().ask("mg k\r\n", "HD\r\n");
 }
