@@ -2,8 +2,11 @@
 
 use std::fs;
 
+use rustix::fs::{XattrFlags, setxattr};
+
 use super::{CHANGED, expect_items, stop, stored_file, unpacked};
 use crate::support::server::run;
+use crate::support::tier::skip;
 use crate::support::{Server, path_text, text_file};
 
 /// The bytes before the first item. Size and checksum of the first block depend on the items.
@@ -62,6 +65,29 @@ fn with_a_key_an_unencrypted_snapshot_is_refused_until_it_is_converted_whole() {
         );
         assert_eq!(fs::read_dir(&folder).expect("a folder").count(), 1);
         expect_items(&Server::start(&flags), true);
+    }
+}
+
+#[test]
+fn check_config_finds_a_key_that_cannot_read_the_final_snapshot_of_a_running_server() {
+    let folder = tempfile::tempdir().expect("a folder");
+    if setxattr(folder.path(), "user.test", b"", XattrFlags::empty()).is_err() {
+        return skip("this test needs extended attributes");
+    }
+    let files = ["k", "l"].map(|letter| text_file(&letter.repeat(32)));
+    let [first, second] = files
+        .each_ref()
+        .map(|it| ["--ext-key-file", path_text(it.path())]);
+    let keys = [&[][..], &first, &second];
+    for (index, running) in keys.iter().enumerate() {
+        let file = folder.path().join(index.to_string());
+        let snapshot = ["--snapshot", path_text(&file)];
+        let _server = Server::start(&[&snapshot[..], running].concat());
+        for next in keys {
+            let check = ["-uroot", "--check-config"];
+            let ended = run(&[&check[..], &snapshot, next].concat(), &[]);
+            assert_eq!(ended.code == Some(0), next == *running, "{}", ended.stderr);
+        }
     }
 }
 

@@ -3,6 +3,9 @@
 //! With a key, an unencrypted snapshot is refused, because whoever can write the file could otherwise plant values.
 //! larderd then does not start, as with a wrong key. Starting empty would lose the items, and leave their plain text on
 //! the disk as a preserved snapshot.
+//!
+//! While a process serves, its snapshot is an empty file. That file announces the key of the final snapshot in an
+//! extended attribute, so that `--check-config` finds a mismatch before the restart does.
 
 use std::fs::File;
 use std::io;
@@ -10,12 +13,17 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
+
 use super::super::encryption::cipher_of;
 use crate::config::Config;
 use crate::config::date::Date;
-use crate::encryption::{Cipher, StorageSecret};
+use crate::encryption::{Cipher, KeyId, StorageSecret};
 use crate::store::snapshot::{MARK_SIZE, is_snapshot};
 use crate::util::atomic_file;
+
+/// Its value is the id of the key, or empty without one.
+const KEY_ATTRIBUTE: &str = "user.larder.key";
 
 pub(super) struct SnapshotKey {
     pub(super) secret: Option<Arc<StorageSecret>>,
@@ -46,13 +54,42 @@ impl SnapshotKey {
         if size > 0 && !is_snapshot(&mark[..size]) {
             return Err(io::Error::other(atomic_file::FOREIGN));
         }
-        if size > 0 && !self.accepts_unencrypted {
-            let tomorrow = Date::of(SystemTime::now()).next();
-            return Err(io::Error::other(format!(
-                "it is not encrypted, although ext-key-file is set; if you have just added the key, also set \
-                 --snapshot-unencrypted-until={tomorrow} to convert it, or remove the file to start empty"
-            )));
+        if size > 0 {
+            self.check_unencrypted()?;
         }
         Ok(None)
+    }
+
+    /// Does nothing on a file system without extended attributes.
+    pub(super) fn announce(&self, emptied: &File) {
+        let id = match self.secret.as_deref().map(StorageSecret::new_cipher) {
+            Some(Ok(cipher)) => cipher.id.to_bytes(),
+            Some(Err(_)) => return,
+            None => Vec::new(),
+        };
+        let _ = fsetxattr(emptied, KEY_ATTRIBUTE, &id, XattrFlags::empty());
+    }
+
+    /// Fails unless this key can read the snapshot that the process which has emptied the file will write.
+    pub(super) fn check_announced(&self, emptied: &File) -> io::Result<()> {
+        let mut id = [0; KeyId::SIZE];
+        let Ok(size) = fgetxattr(emptied, KEY_ATTRIBUTE, &mut id) else {
+            return Ok(());
+        };
+        match KeyId::from_bytes(&id[..size]) {
+            Some(id) => StorageSecret::find_cipher(self.secret.as_deref(), &id).map(drop),
+            None => self.check_unencrypted(),
+        }
+    }
+
+    fn check_unencrypted(&self) -> io::Result<()> {
+        if self.accepts_unencrypted {
+            return Ok(());
+        }
+        let tomorrow = Date::of(SystemTime::now()).next();
+        Err(io::Error::other(format!(
+            "it is not encrypted, although ext-key-file is set; if you have just added the key, also set \
+             --snapshot-unencrypted-until={tomorrow} to convert it, or remove the file to start empty"
+        )))
     }
 }
