@@ -56,10 +56,12 @@ larderd | memcached)
 	# The `-l *` of the image's larderd.conf is only a default, which must not contradict -s. A port that the user asks
 	# for still does.
 	case " $* ${LARDER_LISTEN:+-l} ${LARDER_UNIX_SOCKET:+-s}" in
-	*' -l'* | *' --listen'[\ =]*) ;;
+	*' -l'* | *' --listen'[\ =]* | *' --config'[\ =]*) ;;
 	*' -s'* | *' --unix-socket'*)
-		# Kubernetes sets LARDER_PORT to a URL for a service named larder.
-		case $LARDER_PORT in '' | *://*) export LARDER_PORT=0 ;; esac
+		if [ "$(grep -sE '^\s*(-[lp]|(--)?(listen|port)\b)' "$LARDER_CONFIG")" = '-l *' ]; then
+			# Kubernetes sets LARDER_PORT to a URL for a service named larder.
+			case $LARDER_PORT in '' | *://*) export LARDER_PORT=0 ;; esac
+		fi
 		;;
 	esac
 	;;

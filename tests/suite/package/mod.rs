@@ -904,6 +904,12 @@ fn a_socket_replaces_the_default_address_of_the_image() {
         let (_, output) = run(command.env("PATH", &path), "");
         assert!(output.contains(answer), "{arguments}: {output}");
     }
+    let mounted = text_file("-l *\nport 5\n");
+    let mut command = Command::new(packaging().join("docker/docker-entrypoint.sh"));
+    command.args(["-s", "/x", "--print-config"]);
+    command.env("LARDER_CONFIG", mounted.path());
+    let (_, output) = run(command.env("PATH", &path), "");
+    assert!(output.contains("`--listen /x,*`"), "{output}");
 }
 
 #[test]
