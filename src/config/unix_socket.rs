@@ -8,9 +8,9 @@
 
 use std::path::Path;
 
+use super::flags;
 use super::loaded::{LoadedConfig, SettingSource};
 use super::value::join;
-use super::{LISTEN_DEFAULT, flags};
 
 impl LoadedConfig {
     /// Sets [`Config::unix_socket`](super::Config::unix_socket), and closes the ports if it is the only listener.
@@ -68,7 +68,8 @@ impl LoadedConfig {
         }
         alone.dedup();
         let (replaced, addresses) = if config.listen.is_empty() {
-            ("-s", LISTEN_DEFAULT[0].to_owned())
+            // Some clients try only the first address of `localhost`, which may be ::1.
+            ("-s", "localhost".to_owned())
         } else {
             ("-s and -l", join(&config.listen, ","))
         };
@@ -96,9 +97,9 @@ mod tests {
     #[test]
     fn a_port_beside_the_socket_is_refused_with_two_spellings_that_work() {
         for (ports, alone, both) in [
-            ("-p 5", "--port 0", "--listen /x,127.0.0.1"),
+            ("-p 5", "--port 0", "--listen /x,localhost"),
             ("-l ::1,a:7", "--port 0", "--listen /x,::1,a:7"),
-            ("-U 5", "--udp-port 0", "--listen /x,127.0.0.1"),
+            ("-U 5", "--udp-port 0", "--listen /x,localhost"),
         ] {
             let error = load(&format!("-s /x {ports}")).unwrap_err();
             let spellings: Vec<&str> = error.split('`').skip(1).step_by(2).collect();

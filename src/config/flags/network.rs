@@ -76,7 +76,7 @@ pub(super) const ROWS: &[Setting] = &[
         name: "unix-socket",
         short: Some('s'),
         help: "Listen only on this Unix socket, without TCP and UDP. To open a port as well, give the path to -l \
-               instead, as in `-l /run/larder/socket,127.0.0.1`. Beside -s, the options -p, -l and -U are an error, \
+               instead, as in `-l /run/larder/socket,localhost`. Beside -s, the options -p, -l and -U are an error, \
                unless the port is 0. In memcached's own files, such as memcached.conf, and if larderd is started \
                under the name memcached, they are ignored.",
         // A socket of `-l` is shown there.
