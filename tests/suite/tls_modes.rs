@@ -13,9 +13,9 @@ use nix::sched::{CloneFlags, unshare};
 use rustix::process::Signal;
 use tempfile::NamedTempFile;
 
-use crate::admin::{admin_address, get};
+use crate::admin::{admin_address, get, scrape};
 use crate::support::process::wait_until;
-use crate::support::server::run;
+use crate::support::server::{free_port, run};
 use crate::support::third_party;
 use crate::support::tier::skip;
 use crate::support::{Authority, Server, path_text, text_file};
@@ -252,4 +252,25 @@ fn check_admin_listener() {
         assert_eq!(plain(remote, path), expected, "{path}");
         assert_eq!([plain(local, path), secured(path)], ["200"; 2], "{path}");
     }
+}
+
+pub(crate) fn start_pair_with_preferred_tls(authority: &Authority, flags: &[&str]) -> [Server; 2] {
+    let ports = [free_port(), free_port()];
+    let pair = format!("--pair=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
+    let words = authority.words();
+    ports.map(|port| {
+        let port = format!("-p{port}");
+        let own = ["-l127.0.0.1", &port, &pair, "-v", "--admin=127.0.0.1:0"];
+        let tls = ["--tls=preferred", "-o", &words];
+        Server::start_unready(&[&own[..], &tls, flags].concat())
+    })
+}
+
+#[test]
+fn a_peer_without_tls_counts_as_a_plaintext_host() {
+    let authority = Authority::new();
+    let pair = start_pair_with_preferred_tls(&authority, &[]);
+    let admin = admin_address(&pair[1]);
+    let count = || scrape(admin).value("larder_plaintext_hosts");
+    assert!(wait_until(|| count() > 0.0), "{}", pair[1].log());
 }

@@ -301,7 +301,8 @@ impl ConnectionInfo {
     /// When the client last sent a request. A health check that only connects has sent none.
     fn request_times(&self) -> HostActivity {
         let mut activity = HostActivity::default();
-        if self.requests.get() > 0 {
+        // The messages of a peer are not counted as requests, but `tls required` would stop them too.
+        if self.requests.get() > 0 || self.last_command() == CommandName::Replicate {
             activity.request_s = Some(self.active_s());
             if self.is_remote() && !self.is_secured() {
                 activity.plaintext_request_s = activity.request_s;
