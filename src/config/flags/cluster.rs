@@ -222,8 +222,8 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "replication-cert",
-        help: "PEM file with the client certificate for replication, if peers require one. Read again for \
-               every new connection.",
+        help: "PEM file with the client certificate for replication, if peers require one. A renewed \
+               certificate is used within seconds.",
         reload: true,
         ..text!("FILE", cluster.copies_credentials.cert_file)
     },

@@ -36,7 +36,7 @@ impl ReplicationCredentials {
         self.settings.cert_file.is_some()
     }
 
-    fn read(settings: &ClientCredentials) -> Result<Self, StartError> {
+    pub(super) fn read(settings: &ClientCredentials) -> Result<Self, StartError> {
         let files = credential_files(settings);
         let user = settings.user.as_ref();
         let password = files.password()?;
