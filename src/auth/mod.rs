@@ -126,6 +126,7 @@ pub struct Users {
     /// Number of users who can authenticate with PLAIN, but not with SCRAM.
     plain_only_count: usize,
     passwordless: PasswordlessUsers,
+    has_acls: bool,
     /// Computed on first use, because `stats` must not visit every user each time.
     acl_summary: OnceLock<AclSummary>,
 }
@@ -292,10 +293,16 @@ impl Users {
             unhashed_count: 0,
             plain_only_count: 0,
             passwordless: PasswordlessUsers::default(),
+            has_acls: false,
             acl_summary: OnceLock::new(),
         };
         users.no_match = users.digest(HashPurpose::NoMatch, b"");
         users
+    }
+
+    /// Whether the file has any `user` line.
+    pub(crate) const fn has_acls(&self) -> bool {
+        self.has_acls
     }
 
     pub fn count(&self) -> usize {

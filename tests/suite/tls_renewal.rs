@@ -19,12 +19,13 @@ use rustls::{RootCertStore, ServerConfig, ServerConnection};
 
 use crate::acl::log_in;
 use crate::admin::{admin_address, get_with};
-use crate::support::cli::larder_ok;
+use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::{is_root, test_timeout, wait_until};
 use crate::support::server::free_port;
 use crate::support::tier::skip;
 use crate::support::{Authority, Server, path_text, text_file};
 use crate::tls::connect;
+use crate::tls_modes::start_pair_with_preferred_tls;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const FAILURE: &str = "cannot load the changed certificates";
@@ -188,6 +189,19 @@ fn a_replaced_password_stops_working_and_a_broken_file_changes_nothing() {
 }
 
 #[test]
+fn a_users_file_that_has_lost_all_its_acls_waits_for_a_reload() {
+    let users = text_file("shop:secret\nuser shop +@read\n");
+    let server = Server::start(&["-Y", path_text(users.path())]);
+    let mut shop = server.connect();
+    log_in(&mut shop, "shop", "secret");
+    fs::write(users.path(), "shop:secret\n").unwrap();
+    assert!(wait_until(|| server.log().contains("no `user` line")));
+    assert!(shop.command("md key").starts_with("CLIENT_ERROR"));
+    server.signal(Signal::HUP);
+    assert!(wait_until(|| shop.command("md key") == "NF"));
+}
+
+#[test]
 fn a_replaced_admin_token_stops_working() {
     let [old, new] = ["0123456789abcdef", "fedcba9876543210"];
     let file = text_file(old);
@@ -331,4 +345,32 @@ fn a_peer_gets_a_renewed_client_certificate() {
             "--admin=127.0.0.1:0".to_owned(),
         ]
     });
+}
+
+#[test]
+fn an_open_link_moves_to_a_renewed_client_certificate() {
+    let authority = Authority::new();
+    authority.sign("node");
+    let credentials = [
+        ("ca", "ca", "pem"),
+        ("cert", "node", "pem"),
+        ("key", "node", "key"),
+    ]
+    .map(|(suffix, name, ending)| {
+        let path = authority.path(name, ending);
+        format!("--replication-{suffix}={}", path.display())
+    });
+    let flags = credentials.each_ref().map(String::as_str);
+    let pair = start_pair_with_preferred_tls(&authority, &flags);
+    let link = || {
+        let clients = larder_json(&pair[0].address().to_string(), &["clients"]);
+        let mut clients = clients.as_array().unwrap().iter();
+        let link = clients.find(|it| it["last_command"] == "replicate" && it["tls"] == "yes");
+        link.map(|it| it["id"].clone())
+    };
+    assert!(wait_until(|| link().is_some()), "{}", pair[1].log());
+    await_polls();
+    let before = link();
+    authority.sign("node");
+    assert!(wait_until(|| link().is_some_and(|id| Some(id) != before)));
 }

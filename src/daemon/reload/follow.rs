@@ -3,7 +3,7 @@
 //! Nothing sends one when a Kubernetes Secret changes, and a replaced credential must not stay valid. A broken file
 //! leaves the previous one in force, and is reported like a failed reload until it is repaired.
 //!
-//! The etcd client follows its own files. Replication reads its files for every new connection.
+//! The etcd client and each replication link follow their own certificate.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -64,7 +64,20 @@ impl FollowedFiles {
     }
 
     fn follow_users(&mut self, shared: &Shared) -> Option<Result<(), Broken>> {
-        let users = self.users.poll(|| shared.authenticator.read())?;
+        let read = || {
+            let users = shared.authenticator.read().map_err(|it| it.to_string())?;
+            // A file that ends after its passwords, as on a full disk, is valid.
+            if users
+                .as_ref()
+                .is_some_and(|it| shared.authenticator.would_lose_acls(it))
+            {
+                let cause = "it has no `user` line any more, which gives every user full access; if that is \
+                             intended, reload larderd";
+                return Err(cause.to_owned());
+            }
+            Ok(users)
+        };
+        let users = self.users.poll(read)?;
         Some(users.map(|users| {
             shared.authenticator.install(users);
             shared.allow_compression();

@@ -167,6 +167,10 @@ impl Authenticator {
         self.database.as_ref().map(read).transpose()
     }
 
+    pub(crate) fn would_lose_acls(&self, read: &ReadUsers) -> bool {
+        self.users().is_some_and(|users| users.has_acls()) && !read.users.has_acls()
+    }
+
     /// Each session picks up the new users at its next request, see `Session::refresh_user`.
     pub(crate) fn install(&self, read: Option<ReadUsers>) {
         if let Some((database, read)) = self.database.as_ref().zip(read) {
