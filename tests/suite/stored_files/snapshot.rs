@@ -3,6 +3,7 @@
 use std::fs;
 
 use rustix::fs::{XattrFlags, setxattr};
+use rustix::process::Signal;
 
 use super::{CHANGED, expect_items, stop, stored_file, unpacked};
 use crate::support::server::run;
@@ -82,12 +83,15 @@ fn check_config_finds_a_key_that_cannot_read_the_final_snapshot_of_a_running_ser
     for (index, running) in keys.iter().enumerate() {
         let file = folder.path().join(index.to_string());
         let snapshot = ["--snapshot", path_text(&file)];
-        let _server = Server::start(&[&snapshot[..], running].concat());
-        for next in keys {
+        let mut server = Server::start(&[&snapshot[..], running].concat());
+        let is_accepted = |next: &[&str]| {
             let check = ["-uroot", "--check-config"];
-            let ended = run(&[&check[..], &snapshot, next].concat(), &[]);
-            assert_eq!(ended.code == Some(0), next == *running, "{}", ended.stderr);
-        }
+            run(&[&check[..], &snapshot, next].concat(), &[]).code == Some(0)
+        };
+        assert_eq!(keys.map(is_accepted), keys.map(|next| next == *running));
+        server.signal(Signal::KILL);
+        server.await_exit();
+        assert_eq!(keys.map(is_accepted), [true; 3]);
     }
 }
 

@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
+use rustix::fs::{FlockOperation, XattrFlags, fgetxattr, flock, fsetxattr};
 
 use super::super::encryption::cipher_of;
 use crate::config::Config;
@@ -70,15 +70,24 @@ impl SnapshotKey {
         let _ = fsetxattr(emptied, KEY_ATTRIBUTE, &id, XattrFlags::empty());
     }
 
-    /// Fails unless this key can read the snapshot that the process which has emptied the file will write.
+    /// Fails unless this key can read the snapshot that a running process will write in place of the emptied file.
     pub(super) fn check_announced(&self, emptied: &File) -> io::Result<()> {
         let mut id = [0; KeyId::SIZE];
         let Ok(size) = fgetxattr(emptied, KEY_ATTRIBUTE, &mut id) else {
             return Ok(());
         };
-        match KeyId::from_bytes(&id[..size]) {
+        let checked = match KeyId::from_bytes(&id[..size]) {
             Some(id) => StorageSecret::find_cipher(self.secret.as_deref(), &id).map(drop),
             None => self.check_unencrypted(),
+        };
+        match checked {
+            // After a crash, nobody holds the lock, and no snapshot will follow.
+            Err(error) if flock(emptied, FlockOperation::NonBlockingLockShared).is_err() => {
+                Err(io::Error::other(format!(
+                    "once the running larderd has stopped and written it, {error}"
+                )))
+            }
+            _ => Ok(()),
         }
     }
 
