@@ -127,6 +127,8 @@ pub struct Users {
     plain_only_count: usize,
     passwordless: PasswordlessUsers,
     has_acls: bool,
+    /// The last line of the file, if it is a `user` line without a line break.
+    unterminated_acl: Option<String>,
     /// Computed on first use, because `stats` must not visit every user each time.
     acl_summary: OnceLock<AclSummary>,
 }
@@ -294,15 +296,24 @@ impl Users {
             plain_only_count: 0,
             passwordless: PasswordlessUsers::default(),
             has_acls: false,
+            unterminated_acl: None,
             acl_summary: OnceLock::new(),
         };
         users.no_match = users.digest(HashPurpose::NoMatch, b"");
         users
     }
 
-    /// Whether the file has any `user` line.
-    pub(crate) const fn has_acls(&self) -> bool {
-        self.has_acls
+    /// A file that was cut short, as on a full disk, can be valid and grant more than was meant.
+    pub(crate) fn sign_of_truncation(&self, before: &Self) -> Option<&'static str> {
+        if before.has_acls && !self.has_acls {
+            Some("it has no `user` line any more, which gives every user full access")
+        } else if self.unterminated_acl.is_some()
+            && self.unterminated_acl != before.unterminated_acl
+        {
+            Some("it ends in a changed `user` line without a line break")
+        } else {
+            None
+        }
     }
 
     pub fn count(&self) -> usize {

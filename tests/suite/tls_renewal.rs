@@ -189,16 +189,29 @@ fn a_replaced_password_stops_working_and_a_broken_file_changes_nothing() {
 }
 
 #[test]
-fn a_users_file_that_has_lost_all_its_acls_waits_for_a_reload() {
-    let users = text_file("shop:secret\nuser shop +@read\n");
-    let server = Server::start(&["-Y", path_text(users.path())]);
-    let mut shop = server.connect();
-    log_in(&mut shop, "shop", "secret");
-    fs::write(users.path(), "shop:secret\n").unwrap();
-    assert!(wait_until(|| server.log().contains("no `user` line")));
-    assert!(shop.command("md key").starts_with("CLIENT_ERROR"));
-    server.signal(Signal::HUP);
-    assert!(wait_until(|| shop.command("md key") == "NF"));
+fn a_users_file_that_was_cut_short_waits_for_a_reload() {
+    let text = "shop:secret\nuser shop +@read ~public:*\n";
+    for end in ["user shop", " ~public"] {
+        let users = text_file(text);
+        let server = Server::start(&["-Y", path_text(users.path())]);
+        let mut shop = server.connect();
+        log_in(&mut shop, "shop", "secret");
+        fs::write(users.path(), text.split(end).next().unwrap()).unwrap();
+        assert!(wait_until(|| server.log().contains("may be incomplete")));
+        assert!(shop.command("mg key").starts_with("CLIENT_ERROR"));
+        server.signal(Signal::HUP);
+        assert!(wait_until(|| shop.command("mg key") == "EN"));
+    }
+}
+
+#[test]
+fn a_new_password_is_followed_in_a_file_without_a_final_line_break() {
+    let text = |password: &str| format!("shop:{password}\nuser shop +@read");
+    let users = text_file(&text("leaked"));
+    let server = Server::start(&["-v", "-Y", path_text(users.path())]);
+    fs::write(users.path(), text("fresh")).unwrap();
+    assert!(wait_until(|| server.log().contains("users file loaded")));
+    log_in(&mut server.connect(), "shop", "fresh");
 }
 
 #[test]

@@ -66,16 +66,15 @@ impl FollowedFiles {
     fn follow_users(&mut self, shared: &Shared) -> Option<Result<(), Broken>> {
         let read = || {
             let users = shared.authenticator.read().map_err(|it| it.to_string())?;
-            // A file that ends after its passwords, as on a full disk, is valid.
-            if users
+            let sign = users
                 .as_ref()
-                .is_some_and(|it| shared.authenticator.would_lose_acls(it))
-            {
-                let cause = "it has no `user` line any more, which gives every user full access; if that is \
-                             intended, reload larderd";
-                return Err(cause.to_owned());
+                .and_then(|it| shared.authenticator.sign_of_truncation(it));
+            match sign {
+                Some(sign) => Err(format!(
+                    "it may be incomplete: {sign}; if that is intended, reload larderd"
+                )),
+                None => Ok(users),
             }
-            Ok(users)
         };
         let users = self.users.poll(read)?;
         Some(users.map(|users| {

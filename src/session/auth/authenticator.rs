@@ -167,8 +167,8 @@ impl Authenticator {
         self.database.as_ref().map(read).transpose()
     }
 
-    pub(crate) fn would_lose_acls(&self, read: &ReadUsers) -> bool {
-        self.users().is_some_and(|users| users.has_acls()) && !read.users.has_acls()
+    pub(crate) fn sign_of_truncation(&self, read: &ReadUsers) -> Option<&'static str> {
+        read.users.sign_of_truncation(&*self.users()?)
     }
 
     /// Each session picks up the new users at its next request, see `Session::refresh_user`.
