@@ -97,14 +97,14 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
 enum KeyOutput {
     Direct,
     /// memcached must not have to wait for the reader of standard output, such as a pager.
-    Deferred(KeyTextFile),
+    Deferred(Box<KeyTextFile>),
 }
 
 impl KeyOutput {
     fn for_listing(listing: &KeyListing) -> ClientResult<Self> {
         match listing.can_pause() {
             true => Ok(Self::Direct),
-            false => KeyTextFile::create().map(Self::Deferred),
+            false => Ok(Self::Deferred(Box::new(KeyTextFile::create()?))),
         }
     }
 
