@@ -51,6 +51,11 @@ pub(crate) fn fragment(number: usize) -> &'static [u8] {
     html(number, 200 + number % 601)
 }
 
+/// From 1 to 3 KB of HTML.
+pub(crate) fn small_page(number: usize) -> &'static [u8] {
+    html(number, 1000 + number % 2001)
+}
+
 /// From 4 to 300 KB of HTML. The median size is 12 KB.
 pub(crate) fn html_page(number: usize) -> &'static [u8] {
     html(

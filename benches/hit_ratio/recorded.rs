@@ -10,7 +10,7 @@ use std::{env, fs, thread};
 
 use crate::in_process::InProcess;
 use crate::mix_client::MixClient;
-use crate::phases::rows::PHASED_LOADS;
+use crate::phases;
 use crate::size_mixes::{MIXES, SMALL_CACHE};
 use crate::turnover::{TURNOVER_LOADS, TURNOVERS_S};
 use crate::web_workload::WEB_LOADS;
@@ -56,8 +56,8 @@ fn rows() -> Vec<Row> {
             rows.push((name, Box::new(move || load.run(turnover_s))));
         }
     }
-    for load in PHASED_LOADS {
-        rows.push((format!("phases: {}", load.name), Box::new(|| load.run())));
+    for (name, run) in phases::rows::all() {
+        rows.push((format!("phases: {name}"), Box::new(run)));
     }
     rows
 }

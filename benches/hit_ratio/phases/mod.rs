@@ -2,6 +2,7 @@
 //! process, and against exact LRU caches.
 //!
 //! * `rows.rs`: abandoned and sleeping items, for `recorded.txt`.
+//! * `sessions.rs`: sessions and counters beside a job, for the same file.
 //! * `search.rs`: random workloads, in which the store must not trail the LRU caches.
 #![expect(
     clippy::cast_possible_truncation,
@@ -11,6 +12,7 @@
 mod exact_lru;
 pub(crate) mod rows;
 pub(crate) mod search;
+mod sessions;
 
 use std::io;
 use std::ops::Range;
@@ -111,6 +113,7 @@ struct Counts {
     written_size: u64,
     lookups: u64,
     hits: u64,
+    first_stream_hits: u64,
     lru_hits: [u64; LRU_PERCENTS.len()],
 }
 
@@ -133,10 +136,13 @@ struct Site {
     families: Vec<Family>,
     time_s: f64,
     random: Random,
+    /// Is part of every key, so that it also changes their hashes.
+    key_prefix: u128,
 }
 
 impl Site {
-    fn new(memory_mib: u64) -> io::Result<Self> {
+    /// Seeds begin at 1.
+    fn new(memory_mib: u64, seed: u64) -> io::Result<Self> {
         let memory_size = memory_mib << 20;
         Ok(Self {
             cache: InProcess::new(&["-m", &memory_mib.to_string()])?,
@@ -144,7 +150,8 @@ impl Site {
             memory_size,
             families: Vec::new(),
             time_s: 0.0,
-            random: Random::new(1),
+            random: Random::new(seed),
+            key_prefix: u128::from(seed - 1) << 64,
         })
     }
 
@@ -188,12 +195,28 @@ impl Site {
             }
             self.set_time(began_s + *due_s);
             *due_s += 1.0 / stream.per_s;
+            let hits_before = counts.hits;
             self.request(stream, &mut counts);
+            if **stream == streams[0] {
+                counts.first_stream_hits += counts.hits - hits_before;
+            }
             if counts.requested_size - maintained_size > self.memory_size / MAINTENANCE_RATE {
                 maintained_size = counts.requested_size;
                 self.cache.run_background_work();
             }
         }
+    }
+
+    /// The share of a family's keys that is stored. This reads them all.
+    fn share_left(&self, family: FamilyId) -> f64 {
+        let keys = self.families[family.0].keys.clone();
+        let count = keys.len();
+        let found = keys.filter(|key| self.cache.is_hit(&self.name_of(*key)));
+        found.count() as f64 / count as f64
+    }
+
+    const fn name_of(&self, key: usize) -> [u8; 16] {
+        (self.key_prefix | key as u128).to_le_bytes()
     }
 
     fn set_time(&mut self, time_s: f64) {
@@ -205,23 +228,24 @@ impl Site {
         let family = &mut self.families[stream.family.0];
         let key = family.draw_key(stream.order, &mut self.random);
         let value_size = family.value_size(key);
+        let ttl_s = family.ttl_s;
         let size = value_size + OVERHEAD;
         let reads = stream.usage != Usage::Set;
         let writes = stream.usage != Usage::Get;
         counts.lookups += u64::from(reads);
         counts.requested_size += u64::from(size);
 
-        let name = (key as u128).to_le_bytes();
+        let name = self.name_of(key);
         if reads && self.cache.is_hit(&name) {
             counts.hits += 1;
         } else if writes {
             self.cache
-                .store(&name, &VALUE[..value_size as usize], family.ttl_s);
+                .store(&name, &VALUE[..value_size as usize], ttl_s);
             counts.written_size += u64::from(size);
         }
 
         let now_s = self.time_s as u32;
-        let expires_at_s = match family.ttl_s {
+        let expires_at_s = match ttl_s {
             0 => u32::MAX,
             ttl_s => now_s + ttl_s,
         };

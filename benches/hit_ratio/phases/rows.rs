@@ -4,43 +4,47 @@ use std::io;
 
 use super::Order::{Even, Loop, Zipf};
 use super::Usage::{CacheAside, Get, Set};
-use super::{FamilyId, Order, Site, Stream};
+use super::{FamilyId, Order, Site, Stream, sessions};
 
 const WEEK_S: f64 = 604_800.0;
 
-pub(crate) struct PhasedLoad {
-    pub(crate) name: &'static str,
-    send: fn(&mut Site) -> f64,
+/// The result of a workload, by seed.
+type Measure = Box<dyn Fn(u64) -> io::Result<f64> + Sync>;
+
+/// The names of the workloads, and functions that measure their hit ratios.
+pub(crate) fn all() -> impl Iterator<Item = (&'static str, impl Fn() -> io::Result<f64> + Sync)> {
+    let single = PHASED_LOADS.iter().map(|(name, send)| {
+        let measure: Measure = Box::new(|seed| Ok(send(&mut Site::new(64, seed)?)));
+        (*name, measure, 1)
+    });
+    let repeated = sessions::LOADS.map(|(name, measure)| (name, Box::new(measure) as Measure, 3));
+    single.chain(repeated).map(|(name, measure, seed_count)| {
+        let mean = move || {
+            Ok((1..=seed_count).map(&measure).sum::<io::Result<f64>>()? / seed_count as f64)
+        };
+        (name, mean)
+    })
 }
 
-impl PhasedLoad {
-    const fn new(name: &'static str, send: fn(&mut Site) -> f64) -> Self {
-        Self { name, send }
-    }
+type PhasedLoad = (&'static str, fn(&mut Site) -> f64);
 
-    /// Runs the workload on a new store, and returns its hit ratio.
-    pub(crate) fn run(&self) -> io::Result<f64> {
-        Ok((self.send)(&mut Site::new(64)?))
-    }
-}
-
-pub(crate) const PHASED_LOADS: &[PhasedLoad] = &[
-    PhasedLoad::new("abandoned rows, a job", |site| {
+const PHASED_LOADS: &[PhasedLoad] = &[
+    ("abandoned rows, a job", |site| {
         after_abandoned_rows(site, 3600, Loop, 180.0)
     }),
-    PhasedLoad::new("abandoned rows, even reads", |site| {
+    ("abandoned rows, even reads", |site| {
         after_abandoned_rows(site, 3900, Even, 600.0)
     }),
-    PhasedLoad::new("abandoned rows, zipf", |site| {
+    ("abandoned rows, zipf", |site| {
         after_abandoned_rows(site, 9000, Zipf, 600.0)
     }),
-    PhasedLoad::new("abandoned and live rows", abandoned_and_live_rows),
-    PhasedLoad::new("seldom read sessions that are left", seldom_read_sessions),
-    PhasedLoad::new("rows after a night's job", rows_after_a_job),
-    PhasedLoad::new("rows and a job take turns", turns),
+    ("abandoned and live rows", abandoned_and_live_rows),
+    ("seldom read sessions that are left", seldom_read_sessions),
+    ("rows after a night's job", rows_after_a_job),
+    ("rows and a job take turns", turns),
 ];
 
-fn add_rows(site: &mut Site, count: usize) -> FamilyId {
+pub(super) fn add_rows(site: &mut Site, count: usize) -> FamilyId {
     site.add_family(count, 201.0..400.0, 0)
 }
 

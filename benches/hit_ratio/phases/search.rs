@@ -26,19 +26,23 @@ const LOSS_MAX: f64 = 5.0;
 const MEAN_LOSS_MAX: f64 = 0.25;
 
 /// Numbers that follow from a seed.
-struct Draws(u64);
+pub(super) struct Draws(u64);
 
 impl Draws {
+    pub(super) fn new(seed: u64) -> Self {
+        Self(Random::new(seed).draw())
+    }
+
     fn fraction(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(1);
         Random::new(self.0).fraction()
     }
 
-    fn within(&mut self, range: Range<f64>) -> f64 {
+    pub(super) fn within(&mut self, range: Range<f64>) -> f64 {
         logarithmic(&range, self.fraction())
     }
 
-    fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
+    pub(super) fn one_of<T: Clone>(&mut self, choices: &[T]) -> T {
         choices[(self.fraction() * choices.len() as f64) as usize].clone()
     }
 }
@@ -72,9 +76,9 @@ fn new_stream(site: &mut Site, draws: &mut Draws, pace_s: f64) -> Stream {
 
 /// Returns the store's lead over the LRU cache in each phase, in percentage points. Prints the phases that trail.
 fn run(seed: u64) -> io::Result<Vec<f64>> {
-    let draws = &mut Draws(Random::new(seed).draw());
+    let draws = &mut Draws::new(seed);
     // In a smaller cache, the memory that each slab class keeps for sessions would decide most results.
-    let mut site = Site::new(draws.one_of(&[64, 64, 64, 128]))?;
+    let mut site = Site::new(draws.one_of(&[64, 64, 64, 128]), 1)?;
     let memory = site.memory_size;
     let pace_s = draws.one_of(&[0.5, 20.0, 300.0]);
     let mut known = Vec::new();
