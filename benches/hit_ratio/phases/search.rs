@@ -98,7 +98,10 @@ fn run(seed: u64) -> io::Result<Vec<f64>> {
             running.push(stream);
         }
         site.run_until(&running, |counts| {
-            counts.written_size >= 3 * memory || counts.requested_size >= 16 * memory
+            let has_turned_over =
+                counts.written_size >= 3 * memory || counts.requested_size >= 16 * memory;
+            // The audit moves one MiB per second.
+            has_turned_over && counts.elapsed_s >= (memory >> 20) as f64
         });
         let counts = site.run_until(&running, |counts| counts.requested_size >= 3 * memory);
         let hits = 100.0 * counts.hit_ratio();

@@ -8,6 +8,7 @@ use larder_base::time::{Expiry, Now};
 
 use super::AuditedHits;
 use super::accounts::{BySlabClass, Tally};
+use crate::evict::small_classes::SMALL_CLASS_SIZE;
 use crate::item::tick::Tick;
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
@@ -19,10 +20,6 @@ const SHARD_ENTRY_COUNT_MIN: usize = 16;
 
 /// A ghost stands for at least the memory limit divided by this.
 const GHOSTS_PER_MEMORY: u64 = 2048;
-
-/// The audit leaves this many bytes to each slab class, because unread sessions look like abandoned items. memcached
-/// keeps as much, however small the cache.
-const EXEMPT_SIZE: u64 = 2 << 20;
 
 /// An evicted item that the LRU cache still holds.
 #[derive(Clone, Copy, Debug)]
@@ -49,12 +46,19 @@ impl Ghost {
     };
 }
 
+#[derive(Clone, Copy, Debug)]
+struct PageLimit {
+    /// A class with more pages than this is oversized.
+    target: u64,
+    /// Pages above this number are too new for the pace to protect them.
+    paced: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct Evidence {
     edge: Tick,
     audited_at: Tick,
-    /// A class with more pages than this is oversized.
-    page_limits: BySlabClass<Option<u64>>,
+    page_limits: BySlabClass<Option<PageLimit>>,
     /// Each evicted item of this size leaves a ghost, and smaller ones do in proportion.
     sampled_size: u32,
     /// Its length is a power of two. Empty while there is no audit.
@@ -209,17 +213,29 @@ impl Items {
     pub(in crate::evict) fn is_oversized(&self, chunk_class: ChunkClassId, last_use: Tick) -> bool {
         let limit = self.evidence().page_limits[usize::from(self.slab_class(chunk_class))];
         limit.is_some_and(|limit| {
-            last_use < self.evidence().audited_at && self.slab_class_pages(chunk_class) > limit
+            last_use < self.evidence().audited_at
+                && self.slab_class_pages(chunk_class) > limit.target
         })
     }
 
-    /// Makes a slab class oversized until this share of its pages is left, or until the next audit.
-    #[expect(clippy::cast_possible_truncation, reason = "the share is below one")]
-    pub(super) fn limit_class(&mut self, class: u8, share: f64) {
+    /// Whether an oversized class gives up its next page only at the audit's pace.
+    #[inline]
+    pub(in crate::evict) fn is_paced(&self, chunk_class: ChunkClassId) -> bool {
+        let limit = self.evidence().page_limits[usize::from(self.slab_class(chunk_class))];
+        limit.is_some_and(|limit| self.slab_class_pages(chunk_class) <= limit.paced)
+    }
+
+    /// Makes a slab class oversized until this share of its pages is left, or until the next audit. It never
+    /// becomes a small class that way, because unread sessions look like abandoned items.
+    #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+    pub(super) fn limit_class(&mut self, class: u8, share: f64, paced_share: f64) {
         let pages = self.slab_class_pages(self.classes().chunk_classes_of(class).start);
-        let exempt_size = EXEMPT_SIZE / u64::from(self.common().shard_count);
+        let exempt_size = SMALL_CLASS_SIZE / u64::from(self.common().shard_count);
         let exempt_pages = exempt_size.div_ceil(self.pool().page_size());
-        let limit = exempt_pages.max((pages as f64 * share) as u64);
+        let limit = PageLimit {
+            target: exempt_pages.max((pages as f64 * share) as u64),
+            paced: (pages as f64 * paced_share).ceil() as u64,
+        };
         self.evidence_mut().page_limits[usize::from(class)] = Some(limit);
     }
 
