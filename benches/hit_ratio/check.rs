@@ -1,5 +1,5 @@
-//! `make check-hit-ratios`: the table of `recorded.rs`, and a few seeds of `phases/search.rs`. It needs neither larderd
-//! nor memcached. An argument selects the rows whose name contains it, and `--seeds FIRST LAST` only searches.
+//! `make check-hit-ratios`: the table of `recorded.rs`, and a few seeds of the searches in `phases`. It needs neither
+//! larderd nor memcached. An argument selects the rows whose name contains it, and `--seeds FIRST LAST` only searches.
 #![expect(dead_code, reason = "`make hit-ratio` uses the rest of these modules")]
 
 use std::process::ExitCode;
@@ -20,10 +20,13 @@ mod workload;
 fn check(arguments: &[String]) -> io::Result<()> {
     let seed = |text: &str| text.parse().map_err(io::Error::other);
     match arguments {
-        [] => recorded::check("").and(phases::search::check_some()),
+        [] => recorded::check("")
+            .and(phases::search::check_some())
+            .and(phases::session_search::check(1..=50)),
         [only] => recorded::check(only),
         [flag, first, last] if flag == "--seeds" => {
-            phases::search::check_many(seed(first)?..=seed(last)?)
+            let seeds = seed(first)?..=seed(last)?;
+            phases::session_search::check(seeds.clone()).and(phases::search::check_many(seeds))
         }
         _ => Err(io::Error::other(
             "expected a part of a row's name, or --seeds FIRST LAST",

@@ -4,6 +4,7 @@
 //! * `rows.rs`: abandoned and sleeping items, for `recorded.txt`.
 //! * `sessions.rs`: sessions and counters beside a job, for the same file.
 //! * `search.rs`: random workloads, in which the store must not trail the LRU caches.
+//! * `session_search.rs`: random jobs, which must not evict sessions faster than memcached would.
 #![expect(
     clippy::cast_possible_truncation,
     reason = "sizes and times are rounded down"
@@ -12,6 +13,7 @@
 mod exact_lru;
 pub(crate) mod rows;
 pub(crate) mod search;
+pub(crate) mod session_search;
 mod sessions;
 
 use std::io;
