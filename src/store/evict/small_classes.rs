@@ -7,6 +7,7 @@
 
 use crate::item::ItemHeader;
 use crate::memory::arena::ItemHandle;
+use crate::memory::ids::ChunkClassId;
 use crate::shard::{Evict, Shard};
 
 /// memcached keeps this many bytes of each slab class, however small the cache.
@@ -15,41 +16,66 @@ pub(super) const SMALL_CLASS_SIZE: u64 = 2 << 20;
 /// A class is spared only if it also has at most the memory limit divided by this.
 const SPARED_SHARE: u64 = 32;
 
+/// Larger items are seldom sessions, and mostly have small classes.
+const SPARED_ITEM_SIZE_MAX: u64 = 8 << 10;
+
+/// Bit masks of slab classes. They are found with the horizon, because doing so for each victim would add 2% to the
+/// instructions of a full cache.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SmallClasses {
+    classes: u64,
+    /// The classes whose chunks may store their items.
+    hosts: u64,
+}
+
 impl Shard {
     /// Moves a victim to the head of its queue if its class is small. Returns whether it has.
-    #[inline]
+    #[inline(always)]
     pub(super) fn try_spare(
         &mut self,
         handle: ItemHandle,
         header: &ItemHeader,
+        host: ChunkClassId,
         evict: Evict,
     ) -> bool {
-        let host = self.items.slab_class(self.items.chunk_class_of(handle));
-        let is_spared = self.compression.census().hosted(host).chunk_bytes != 0
-            && evict == Evict::Old
-            && self.has_small_class(handle, header);
+        let items = &self.items;
+        let small = self.eviction.small_classes;
+        let host = items.slab_class(host);
+        if small.hosts & (1 << host) == 0
+            || evict != Evict::Old
+            || self.compression.census().hosted(host).chunk_bytes == 0
+        {
+            return false;
+        }
+        let size = items.logical_size(header, items.chunk(handle));
+        let is_spared = small.classes & (1 << items.classes().class_of(size)) != 0;
         if is_spared {
             self.change_queue(handle, header.queue());
         }
         is_spared
     }
 
-    fn has_small_class(&self, handle: ItemHandle, header: &ItemHeader) -> bool {
-        let items = &self.items;
-        let common = items.common();
+    pub(super) fn find_small_classes(&self) -> SmallClasses {
+        let mut small = SmallClasses::default();
+        let common = self.items.common();
         // That policy evicts by TTL, and a flash tier moves cold values on instead.
         if self.policy.keeps_permanent_items() || common.flash.get().is_some() {
-            return false;
+            return small;
         }
+        let size_max = SMALL_CLASS_SIZE.min(common.memory_limit() / SPARED_SHARE);
         let census = self.compression.census();
-        let item_size = items.logical_size(header, items.chunk(handle));
-        let class = items.classes().class_of(item_size);
-        let ids = items.classes().chunk_classes_of(class);
-        let stored: u64 = ids.map(|id| self.stats[id].mem_requested).sum();
-        let own_size =
-            stored + census.owned(class).logical_bytes - census.hosted(class).logical_bytes;
-        own_size * u64::from(common.shard_count)
-            <= SMALL_CLASS_SIZE.min(common.memory_limit() / SPARED_SHARE)
+        let classes = self.items.classes();
+        for class in 1..=classes.class_of(SPARED_ITEM_SIZE_MAX) {
+            let ids = classes.chunk_classes_of(class);
+            let stored: u64 = ids.map(|id| self.stats[id].mem_requested).sum();
+            let size =
+                stored + census.owned(class).logical_bytes - census.hosted(class).logical_bytes;
+            if (1..=size_max).contains(&(size * u64::from(common.shard_count))) {
+                small.classes |= 1 << class;
+                small.hosts |= census.hosts(class);
+            }
+        }
+        small
     }
 }
 
