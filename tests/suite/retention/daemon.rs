@@ -4,6 +4,7 @@ use std::io::Write;
 
 use super::search::Cache;
 use super::workload::{Policy, Workload};
+use crate::support::server::NODE_STATE;
 use crate::support::{Client, Server};
 
 /// Requests that are sent before their replies are read. The replies fit into the buffers of the sockets.
@@ -17,7 +18,7 @@ pub(super) struct Daemon {
 impl Daemon {
     pub(super) fn start(workload: &Workload) -> Self {
         let megabytes = workload.layout.first_megabytes().to_string();
-        let mut flags = vec!["-t", "2", "-m", &megabytes];
+        let mut flags = vec!["-t", "2", "-m", &megabytes, NODE_STATE];
         if workload.policy == Policy::S3Fifo {
             flags.extend(["-o", "lru_policy=s3fifo"]);
         }
