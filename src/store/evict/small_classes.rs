@@ -82,13 +82,20 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use crate::compress::tests::page;
-    use crate::testing;
     use crate::tests::{later, noise, run_maintenance, set, store};
+    use crate::{LruPolicy, testing};
 
     #[test]
     fn idle_sessions_outlast_compressed_pages_and_keep_their_idle_time() {
         larder_test_support::long_running!();
-        let store = store(&testing::config(16));
+        check_idle_sessions(LruPolicy::Segmented);
+        check_idle_sessions(LruPolicy::S3Fifo);
+    }
+
+    fn check_idle_sessions(policy: LruPolicy) {
+        let mut config = testing::config(16);
+        config.lru.policy = policy;
+        let store = store(&config);
         let key = |name: &str, number: usize| format!("{name}:{number}").into_bytes();
         // The pages shrink into the classes of some of these sizes.
         for user in 0..1000 {

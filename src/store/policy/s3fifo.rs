@@ -39,7 +39,7 @@ impl Rules for S3Fifo {
             } else if items.must_keep(oldest, &header) {
                 // The rest of this queue is probably recent too, but another queue may have an old item.
                 return tail::search_all(items, &EVICTION_ORDER, Self::ON_HIT);
-            } else {
+            } else if !items.try_spare(oldest, &header) {
                 if queue == Queue::Hot {
                     items.add_ghost(oldest);
                 }
