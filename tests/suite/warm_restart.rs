@@ -3,13 +3,15 @@
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::Signal;
 
-use crate::support::process::{Running, is_root, test_timeout, wait_until};
+use crate::support::process::{
+    Running, huge_page_allowance, is_root, peak_size, test_timeout, wait_until,
+};
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
 use crate::support::server::run;
@@ -202,6 +204,31 @@ fn a_start_that_fails_keeps_the_items_for_the_next() {
     server
         .connect()
         .ask("get k\r\n", "VALUE k 0 1\r\nv\r\nEND\r\n");
+}
+
+#[test]
+fn preallocation_does_not_add_to_the_restored_memory() {
+    let setup = Setup::new();
+    let flags = ["-m", "16", "-L"];
+    let server = setup.start(&flags);
+    let mut client = server.connect();
+    let value = "v".repeat(100_000);
+    for number in 0..100 {
+        let request = format!("set {number} 0 0 100000\r\n{value}\r\n");
+        client.ask(request, "STORED\r\n");
+    }
+    let peak_when_allocated = |server: &Server| {
+        let allocated = || setup.file.metadata().expect("a file").blocks() * 512;
+        assert!(wait_until(|| allocated() >= 15 << 20), "{}", allocated());
+        peak_size(server.pid())
+    };
+    let first = peak_when_allocated(&server);
+    stop(server, Signal::TERM);
+    let server = setup.start(&flags);
+    assert_eq!(server.connect().stat("curr_items"), 100);
+    let second = peak_when_allocated(&server);
+    let allowed = first + (4 << 20) + huge_page_allowance();
+    assert!(second < allowed, "{first} bytes, then {second}");
 }
 
 #[test]

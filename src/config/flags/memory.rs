@@ -92,7 +92,7 @@ pub(super) const MEMORY: &[Setting] = &[
     Setting {
         name: "enable-largepages",
         short: Some('L'),
-        help: "Request huge pages, and allocate all memory at startup.",
+        help: "Request huge pages, and allocate all memory in the background after startup.",
         ..switch!(store.preallocate)
     },
     Setting {

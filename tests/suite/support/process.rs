@@ -134,6 +134,11 @@ pub(crate) fn resident_size(pid: u32) -> u64 {
     field_kib(pid, "VmRSS:") * 1024
 }
 
+/// The highest [`resident_size`] so far.
+pub(crate) fn peak_size(pid: u32) -> u64 {
+    field_kib(pid, "VmHWM:") * 1024
+}
+
 /// What a bound on memory must allow on a host that uses huge pages unasked: one more byte of heap or stack can take a
 /// whole one.
 pub(crate) fn huge_page_allowance() -> u64 {
