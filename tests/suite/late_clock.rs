@@ -113,3 +113,35 @@ fn items_of_a_warm_restart_return_before_the_clock_is_set() {
     let file = clock.folder.path().join("memory");
     items_return(&clock, "-e", &file);
 }
+
+#[test]
+fn a_stop_during_the_correction_saves_no_expired_item() {
+    larder_test_support::long_running!();
+    needs!("cc");
+    const COUNT: usize = 200_000;
+    let clock = LateClock::new();
+    let file = clock.folder.path().join("memory");
+    let flags = ["-v", "-m", "32", "-t", "1", "-e", path_text(&file)];
+    let stop = |mut server: Server| {
+        server.signal(Signal::INT);
+        assert!(server.await_exit().success(), "{}", server.log());
+    };
+    let server = clock.start(DAY_S, &flags);
+    let mut client = server.connect();
+    let set = |number| format!("set {number} 0 3600 1 noreply\r\n1\r\n");
+    client.send((0..COUNT).map(set).collect::<String>());
+    assert_eq!(client.stat("curr_items"), COUNT as u64);
+    stop(server);
+
+    let server = clock.start(2 * DAY_S, &flags);
+    std::fs::remove_file(clock.file()).expect("a file");
+    assert!(wait_until(|| server.log().contains("clock was changed")));
+    stop(server);
+
+    let server = Server::start(&flags);
+    assert!(server.log().contains("items restored"), "{}", server.log());
+    let mut client = server.connect();
+    for number in (0..COUNT).step_by(500) {
+        client.ask(format!("mg {number}\r\n"), "EN\r\n");
+    }
+}
