@@ -156,11 +156,10 @@ impl SdNotify {
 
     /// Runs `work`, which cannot report its progress, and extends the timeout for as long as the process uses CPU time.
     /// A process that hangs on a failed disk therefore still times out.
-    pub(super) fn extend_timeout_during<T>(&self, status: &str, work: impl FnOnce() -> T) -> T {
+    pub(super) fn extend_timeout_during<T>(&self, work: impl FnOnce() -> T) -> T {
         if !self.is_available() {
             return work();
         }
-        self.extend_timeout(status);
         std::thread::scope(|scope| {
             let (_working, done) = crossbeam_channel::bounded::<()>(0);
             let extend = move || {
@@ -428,7 +427,7 @@ mod tests {
         receiver.set_nonblocking(true).unwrap();
         let sd_notify = SdNotify::new(&environment(&[("NOTIFY_SOCKET", path.to_str().unwrap())]));
         let began = Instant::now();
-        sd_notify.extend_timeout_during("Busy", || {
+        sd_notify.extend_timeout_during(|| {
             for _ in 0..2 {
                 let mut buffer = [0; 200];
                 while receiver.recv(&mut buffer).is_err() {

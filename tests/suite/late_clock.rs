@@ -1,27 +1,22 @@
 //! A system clock that is behind at the start, as on hosts without a battery for it, and is set while clients are
 //! served.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
 use crate::support::process::wait_until;
 use crate::support::third_party::needs;
-use crate::support::{Server, path_text};
+use crate::support::{Server, path_text, preload};
 
 /// While the file `$CLOCK_FILE` exists, the Unix clock is behind by `$CLOCK_BEHIND` seconds.
 const CLOCK: &str = "
-#define _GNU_SOURCE
-#include <dlfcn.h>
 #include <stdlib.h>
 #include <time.h>
 #include <unistd.h>
 
 int clock_gettime(clockid_t id, struct timespec *time) {
-    int (*system)(clockid_t, struct timespec *) = dlsym(RTLD_NEXT, \"clock_gettime\");
-    int result = system(id, time);
+    int result = REAL(clock_gettime)(id, time);
     if (id == CLOCK_REALTIME && access(getenv(\"CLOCK_FILE\"), F_OK) == 0)
         time->tv_sec -= atol(getenv(\"CLOCK_BEHIND\"));
     return result;
@@ -32,20 +27,13 @@ const DAY_S: u32 = 24 * 60 * 60;
 
 struct LateClock {
     folder: tempfile::TempDir,
-    library: PathBuf,
+    library: String,
 }
 
 impl LateClock {
     fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let library = folder.path().join("clock.so");
-        let mut compiler = Command::new("cc");
-        compiler.args(["-shared", "-fPIC", "-x", "c", "-", "-o"]);
-        let compiler = compiler.arg(&library).stdin(Stdio::piped()).spawn();
-        let mut compiler = compiler.expect("a compiler");
-        let source = compiler.stdin.take().expect("a pipe");
-        { source }.write_all(CLOCK.as_bytes()).expect("a reader");
-        assert!(compiler.wait().expect("a child").success());
+        let library = preload::compile(folder.path(), CLOCK);
         Self { folder, library }
     }
 
@@ -58,7 +46,7 @@ impl LateClock {
         std::fs::write(self.file(), "").expect("a file");
         let behind_s = behind_s.to_string();
         let environment = [
-            ("LD_PRELOAD", path_text(&self.library)),
+            ("LD_PRELOAD", self.library.as_str()),
             ("CLOCK_FILE", path_text(&self.file())),
             ("CLOCK_BEHIND", &behind_s),
         ]

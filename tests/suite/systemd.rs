@@ -19,7 +19,7 @@ use crate::support::process::{Running, is_root, test_timeout, wait_until};
 use crate::support::server::{larderd, run};
 use crate::support::third_party::{in_path, needs};
 use crate::support::tier::skip;
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, path_text, preload};
 
 /// The service manager's end of `NOTIFY_SOCKET`.
 struct Manager {
@@ -103,6 +103,39 @@ fn a_memory_file_extends_the_timeouts_of_start_and_stop() {
         assert!(manager.notification().starts_with("STOPPING=1"));
         assert_eq!(manager.notification(), extension("Saving the items"));
     }
+}
+
+/// While the file `$BUSY_FILE` exists, renaming a file uses CPU time, like any long step that reports no progress.
+const BUSY_RENAME: &str = r#"
+#include <stdio.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+int rename(const char *from, const char *to) {
+    while (access(getenv("BUSY_FILE"), F_OK) == 0) {}
+    return REAL(rename)(from, to);
+}
+"#;
+
+#[test]
+fn a_busy_stop_extends_its_timeout_without_a_memory_file() {
+    larder_test_support::long_running!();
+    needs!("cc");
+    let manager = Manager::new();
+    let library = preload::compile(manager.folder.path(), BUSY_RENAME);
+    let busy = manager.folder.path().join("busy");
+    let environment = [
+        ("NOTIFY_SOCKET", &*manager.address()),
+        ("LD_PRELOAD", &library),
+        ("BUSY_FILE", path_text(&busy)),
+    ];
+    let mut server = Server::start_with(&["--snapshot=FOLDER/snapshot"], &environment);
+    while !manager.notification().starts_with("READY=1") {}
+    fs::write(&busy, "").expect("a file");
+    server.signal(Signal::TERM);
+    while manager.notification() != "EXTEND_TIMEOUT_USEC=60000000\n" {}
+    fs::remove_file(&busy).expect("a file");
+    assert!(server.await_exit().success(), "{}", server.log());
 }
 
 #[test]

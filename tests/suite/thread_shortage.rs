@@ -29,9 +29,10 @@ fn items_return_without_threads_that_restore_them() {
     needs!("strace");
     let folder = tempfile::tempdir().expect("a folder");
     let [memory, snapshot] = ["memory", "snapshot"].map(|name| folder.path().join(name));
-    // The snapshot is loaded after the threads for compression, maintenance, handshakes and signals have started.
+    // The snapshot is loaded after the threads for compression, maintenance, handshakes and signals have started, and
+    // two that extend the timeout of the service manager.
     for (flags, refused) in [
-        (["--snapshot", path_text(&snapshot)], "5"),
+        (["--snapshot", path_text(&snapshot)], "7"),
         (["-e", path_text(&memory)], "1"),
     ] {
         let flags = [&flags[..], &["-v", "-t", "1", "-m", "128"]].concat();

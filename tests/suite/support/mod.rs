@@ -8,6 +8,7 @@ pub(crate) mod container;
 pub(crate) mod etcd;
 pub(crate) mod in_process;
 pub(crate) mod packet;
+pub(crate) mod preload;
 pub(crate) mod process;
 pub(crate) mod server;
 pub(crate) mod supervisor;
