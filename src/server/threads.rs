@@ -62,11 +62,21 @@ pub(super) fn join(threads: impl IntoIterator<Item = JoinHandle<()>>) {
     }
 }
 
-/// Joins a thread, but gives up and logs an error if it has not exited within `timeout`.
-pub(super) fn join_within(thread: JoinHandle<()>, timeout: Duration) {
-    let begun = Instant::now();
-    while !thread.is_finished() && begun.elapsed() < timeout {
+/// Joins a thread, but gives up and logs an error if its count of `steps` has not changed within `timeout`.
+pub(super) fn join_unless_stalled(
+    thread: JoinHandle<()>,
+    timeout: Duration,
+    mut steps: impl FnMut() -> u64,
+) {
+    let mut last_count = steps();
+    let mut changed_at = Instant::now();
+    while !thread.is_finished() && changed_at.elapsed() < timeout {
         thread::sleep(POLL_INTERVAL);
+        let count = steps();
+        if count != last_count {
+            last_count = count;
+            changed_at = Instant::now();
+        }
     }
     let name = name_of(&thread);
     if !thread.is_finished() || thread.join().is_err() {

@@ -39,6 +39,11 @@ pub(crate) trait ItemFile: Send + Sync {
         None
     }
 
+    /// Counts the steps that the thread has taken after its lease has ended. Shutdown waits while the count grows.
+    fn exit_steps(&self) -> u64 {
+        0
+    }
+
     /// Called when shutdown begins.
     fn interrupt(&self) {}
 

@@ -12,7 +12,7 @@ use super::{FLAGS, ITEM_COUNT, expect_all, expect_misses, fill, reply, set};
 use crate::support::process::wait_until;
 use crate::support::third_party::needs;
 use crate::support::tier::skip;
-use crate::support::{Server, path_text};
+use crate::support::{Server, Supervisor, path_text, preload};
 
 /// Changes each value on flash.
 fn damage(server: &Server) -> File {
@@ -409,4 +409,78 @@ fn a_write_that_hangs_costs_only_values_on_flash() {
     drop(tracer);
     assert!(server.await_exit().success(), "{}", server.log());
     expect_all(&mut Server::start(&flags).connect());
+}
+
+/// A disk that needs `$SYNC_S` seconds to sync each of the first five GiB of the flash file. That time passes on the
+/// monotonic clock in jumps. After each one, the sync waits until it can remove the file `$RESUME_FILE`.
+const SLOW_DISK: &str = r#"
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <sys/prctl.h>
+#include <time.h>
+#include <unistd.h>
+
+static _Atomic long passed_s;
+static long unwritten_gib = 5;
+
+static void write_back(long gib) {
+    char thread[16];
+    prctl(PR_GET_NAME, thread);
+    if (gib > unwritten_gib) gib = unwritten_gib;
+    if (gib == 0 || strcmp(thread, "larder-flash") != 0) return;
+    unwritten_gib -= gib;
+    for (long left_s = gib * atol(getenv("SYNC_S")); left_s > 0; left_s -= 20) {
+        passed_s += 20;
+        while (unlink(getenv("RESUME_FILE")) != 0) usleep(1000);
+    }
+}
+
+int clock_gettime(clockid_t id, struct timespec *time) {
+    int result = REAL(clock_gettime)(id, time);
+    // Only the main thread waits for the disk. Others pass the time to the kernel as a deadline.
+    if (id == CLOCK_MONOTONIC && gettid() == getpid()) time->tv_sec += passed_s;
+    return result;
+}
+
+int msync(void *at, size_t size, int flags) { write_back(size >> 30); return REAL(msync)(at, size, flags); }
+int fdatasync(int file) { write_back(unwritten_gib); return REAL(fdatasync)(file); }
+"#;
+
+#[test]
+fn the_stop_waits_for_a_slow_disk_but_not_for_one_that_hangs() {
+    needs!("cc");
+    for (sync_s, is_hung) in [("100", false), ("1000", true)] {
+        let supervisor = Supervisor::new();
+        let folder = tempfile::tempdir().expect("a folder");
+        let library = preload::compile(folder.path(), SLOW_DISK);
+        let resume = supervisor.path("resume");
+        let environment = [
+            ("NOTIFY_SOCKET", &*supervisor.path("notify")),
+            ("LD_PRELOAD", &library),
+            ("RESUME_FILE", &resume),
+            ("SYNC_S", sync_s),
+        ];
+        let flash = FLAGS.replace("FOLDER", path_text(folder.path()));
+        let flash = flash.replace(":32m", ":5g");
+        let flags = ["-v", "-e", &supervisor.path("items"), "-o", &flash];
+        let mut server = Server::start_with(&flags, &environment);
+        fill(&mut server.connect());
+        server.signal(Signal::TERM);
+        assert!(wait_until(|| {
+            // Time passes only while the timeout of the service manager is being extended.
+            if supervisor.take_extension() {
+                fs::write(&resume, "").expect("a file");
+            }
+            server.exited().is_some()
+        }));
+        let log = server.log();
+        assert_eq!(log.contains("a read or write hangs"), is_hung, "{log}");
+        let next = Server::start(&flags);
+        if is_hung {
+            expect_misses(&mut next.connect());
+        } else {
+            expect_all(&mut next.connect());
+        }
+    }
 }

@@ -105,6 +105,14 @@ impl Supervisor {
         notifications.try_iter().any(|it| it.starts_with("READY=1"))
     }
 
+    /// Discards the notifications so far, up to one that extends a timeout. Returns whether there was one.
+    pub(crate) fn take_extension(&self) -> bool {
+        let notifications = self.notifications.lock().expect("a lock");
+        notifications
+            .try_iter()
+            .any(|it| it.starts_with("EXTEND_TIMEOUT_USEC="))
+    }
+
     /// Names of the stored descriptors, oldest first.
     pub(crate) fn names(&self) -> Vec<String> {
         let stored = self.stored.lock().expect("a lock");

@@ -24,8 +24,10 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use memmap2::MmapOptions;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 use rustix::io::{ReadWriteFlags, preadv2};
 use serde::{Deserialize, Serialize};
@@ -59,6 +61,10 @@ const SAVED_PAGE_SIZE_MAX: u64 = 26;
 
 /// Maximum size of the rest of the saved state, including its header, in bytes.
 const SAVED_HEAD_SIZE_MAX: u64 = 128;
+
+/// Shutdown syncs a file in parts of this size, to tell a slow disk from one that hangs. Each part costs a flush of the
+/// disk's cache, even if nothing in it has changed.
+const SYNC_PART_SIZE: usize = 1 << 30;
 
 /// The state of all pages, saved across a restart.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -103,6 +109,8 @@ pub(crate) struct FlashFiles {
     cipher: Option<Cipher>,
     /// The state saved by the previous process, if it is usable.
     pub(super) saved: Option<SavedPages>,
+    /// Counts the parts that [`Self::save`] has synced.
+    pub(super) synced_parts: AtomicU64,
     opened: Instant,
     read_warnings: LogLimit,
     write_warnings: LogLimit,
@@ -203,6 +211,7 @@ impl FlashFiles {
             pages: Arc::new(pages),
             cipher,
             saved,
+            synced_parts: AtomicU64::new(0),
             opened: Instant::now(),
             read_warnings: LogLimit::default(),
             write_warnings: LogLimit::default(),
@@ -249,11 +258,28 @@ impl FlashFiles {
         .concat();
         for OpenFlashFile { file, size, .. } in &self.files {
             // Sync the values first, so that the saved state never refers to values that did not reach the disk.
-            file.sync_data()?;
+            self.sync_in_parts(file, *size)?;
             file.write_all_at(&state, *size)?;
             file.sync_data()?;
         }
         Ok(())
+    }
+
+    /// The kernel may have many gigabytes left to write, after a burst that has outrun the disk.
+    fn sync_in_parts(&self, file: &File, size: u64) -> io::Result<()> {
+        for at in (0..size).step_by(SYNC_PART_SIZE) {
+            // `msync` syncs a range without unsafe code. The mapping is never accessed, so it may exceed the file. If
+            // the file cannot be mapped, the last call syncs all of it.
+            if let Ok(part) = MmapOptions::new()
+                .offset(at)
+                .len(SYNC_PART_SIZE)
+                .map_raw(file)
+            {
+                part.flush()?;
+                self.synced_parts.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        file.sync_data()
     }
 
     /// Lets the next process use the files, even if a hung read keeps this one from exiting.

@@ -26,6 +26,7 @@
 //! * A read takes 10 seconds: returns a miss.
 //! * A read or write hangs at shutdown: saves the items without waiting for that read or write. If a write hangs, the
 //!   values in the file are lost.
+//! * The disk is slow: shutdown waits for as long as the final sync advances.
 
 mod compaction;
 mod files;
@@ -203,6 +204,10 @@ impl ItemFile for FlashReader {
 
     fn lease(&self) -> Option<&StoreLease> {
         Some(&self.lease)
+    }
+
+    fn exit_steps(&self) -> u64 {
+        self.files.synced_parts.load(Ordering::Relaxed)
     }
 
     fn put_back(&self, _: &Store, _: &Clock, _kept_unix_s: Option<i64>) {
