@@ -488,7 +488,7 @@ impl OpenFlashFile {
     /// saved even if the disk fills up. Warns if the file system is too small.
     fn prepare(&self, page_count: usize) -> io::Result<()> {
         let Self { file, size, .. } = self;
-        atomic_file::hide(file)?;
+        atomic_file::hide(file, &self.path)?;
         file.set_len(*size)?;
         let state_size = SAVED_HEAD_SIZE_MAX + page_count as u64 * SAVED_PAGE_SIZE_MAX;
         // Some file systems cannot reserve space.
