@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::util::atomic_file;
 
-/// Removed when dropped.
+/// Removed when dropped, unless it names another process by then.
 #[derive(Debug)]
 pub(super) struct PidFile {
     path: PathBuf,
@@ -29,6 +29,10 @@ impl PidFile {
 
 impl Drop for PidFile {
     fn drop(&mut self) {
+        // The next process can start as soon as the ports are closed.
+        if read_pid(&self.path).is_some_and(|pid| pid != std::process::id()) {
+            return;
+        }
         if let Err(error) = fs::remove_file(&self.path) {
             let path = self.path.display();
             log::warn!("cannot remove the PID file  file={path} error={error}");
@@ -36,9 +40,13 @@ impl Drop for PidFile {
     }
 }
 
+fn read_pid(path: &Path) -> Option<u32> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
 /// PID in the file, if that process exists and is not this one.
 fn running(path: &Path) -> Option<u32> {
-    let pid: u32 = fs::read_to_string(path).ok()?.trim().parse().ok()?;
+    let pid = read_pid(path)?;
     let exists = Path::new("/proc").join(pid.to_string()).exists();
     (exists && pid != std::process::id()).then_some(pid)
 }

@@ -480,6 +480,17 @@ fn the_pid_file_exists_while_the_process_runs() {
 }
 
 #[test]
+fn the_pid_file_of_the_next_process_is_not_removed() {
+    let mut first = Server::start(&["-P", "FOLDER/pid"]);
+    let file = first.folder().join("pid");
+    let second = Server::start(&["-P", path_text(&file)]);
+    first.signal(Signal::TERM);
+    first.await_exit();
+    let text = std::fs::read_to_string(&file).expect("a PID file");
+    assert_eq!(text.trim(), second.pid().to_string());
+}
+
+#[test]
 fn a_pid_file_that_cannot_be_written_causes_one_warning() {
     let folder = tempfile::tempdir().expect("a folder");
     // Has the PID of a running process, and no room for the longer name of its replacement.
