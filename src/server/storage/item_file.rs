@@ -13,7 +13,7 @@ use crate::store::Store;
 use crate::time::Clock;
 
 /// A file that holds items: the memory file, the flash tier or the snapshot. One that has no background thread needs to
-/// implement only [`Self::load`] and [`Self::save`].
+/// implement only [`Self::load`], [`Self::interrupt`] and [`Self::save`].
 pub(crate) trait ItemFile: Send + Sync {
     /// Loads the file's items into the store before clients are served. `kept_unix_s` is set if the store already has
     /// items from a warm restart, and says when they were saved. `may_continue` can abort the load.
@@ -44,8 +44,8 @@ pub(crate) trait ItemFile: Send + Sync {
         0
     }
 
-    /// Called when shutdown begins.
-    fn interrupt(&self) {}
+    /// Called once, when shutdown begins. Must mark the file's lock, so that the next process waits for it.
+    fn interrupt(&self);
 
     /// Saves the items for the next start. Called once no other thread uses the store.
     fn save(&self, _: &Store, _: &Clock, _progress: &dyn Fn()) {}

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use memmap2::MmapOptions;
-use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::{ReadWriteFlags, preadv2};
 use serde::{Deserialize, Serialize};
 
@@ -280,6 +280,12 @@ impl FlashFiles {
             }
         }
         file.sync_data()
+    }
+
+    pub(super) fn mark_stopping(&self) {
+        for OpenFlashFile { file, .. } in &self.files {
+            atomic_file::mark_stopping(file);
+        }
     }
 
     /// Lets the next process use the files, even if a hung read keeps this one from exiting.
@@ -543,7 +549,7 @@ pub(crate) fn check(
         let size = wanted.size / config.page_size * config.page_size;
         // Ignore the error if a running larderd has the file locked. After a change of the configured size, the file is
         // recognized as larderd's only by its saved page state, and a running larderd has not written that state yet.
-        let is_in_use = || flock(&file, FlockOperation::NonBlockingLockShared).is_err();
+        let is_in_use = || atomic_file::lock_holder(&file).is_some();
         if let Err(error) = check_contents(&file, size, secret)
             && !is_in_use()
         {

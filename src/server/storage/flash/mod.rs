@@ -210,6 +210,10 @@ impl ItemFile for FlashReader {
         self.files.synced_parts.load(Ordering::Relaxed)
     }
 
+    fn interrupt(&self) {
+        self.files.mark_stopping();
+    }
+
     fn put_back(&self, _: &Store, _: &Clock, _kept_unix_s: Option<i64>) {
         if let Some(saved) = &self.files.saved {
             self.files

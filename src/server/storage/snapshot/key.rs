@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rustix::fs::{FlockOperation, XattrFlags, fgetxattr, flock, fsetxattr};
+use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::super::encryption::cipher_of;
 use crate::config::Config;
@@ -82,11 +82,9 @@ impl SnapshotKey {
         };
         match checked {
             // After a crash, nobody holds the lock, and no snapshot will follow.
-            Err(error) if flock(emptied, FlockOperation::NonBlockingLockShared).is_err() => {
-                Err(io::Error::other(format!(
-                    "once the running larderd has stopped and written it, {error}"
-                )))
-            }
+            Err(error) if atomic_file::lock_holder(emptied).is_some() => Err(io::Error::other(
+                format!("once the running larderd has stopped and written it, {error}"),
+            )),
             _ => Ok(()),
         }
     }
