@@ -12,7 +12,7 @@ import subprocess
 from support import Failure, check
 
 # larderd ignores a container that is larger than its host. QEMU allocates only the part that the guest touches.
-MEMORY_MIB = 18 << 10
+MEMORY_MIB = 34 << 10
 HUGE_PAGES = "/sys/kernel/mm/transparent_hugepage"
 KERNEL_OPTIONS = [
     "console=ttyS0", "loglevel=1", "panic=-1", "transparent_hugepage=always",

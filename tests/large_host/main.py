@@ -29,6 +29,8 @@ def scenarios(helm):
     for mib in 128, 1024, 4096, 16384:
         add(f"chart-single-{mib}", chart.pods_survive, helm=helm, memory_limit=mib, is_pair=False)
         add(f"chart-pair-{mib}", chart.pods_survive, helm=helm, memory_limit=mib, is_pair=True)
+    # This limit has the most shards of the smallest size.
+    add("chart-single-32768", chart.pods_survive, helm=helm, memory_limit=32768, is_pair=False)
     add("lowered-limit", limits.lowered_limit_returns_memory)
     for mib in 128, 1024:
         add(f"auto-{mib}", limits.automatic_limit_survives, container_mib=mib)

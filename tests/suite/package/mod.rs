@@ -458,7 +458,7 @@ fn the_helm_chart_is_valid() {
         &*image,
         // The nodes may connect to each other.
         "            matchLabels:\n              app.kubernetes.io/name: larder\n",
-        "memory: 2006748Mi\n",
+        "memory: 2007284Mi\n",
         "cache-larder-client: \"true\"\n",
         "runAsUser: 11211\n",
         // Lists of keys need a folder that can be written.
@@ -583,6 +583,23 @@ fn the_chart_passes_credentials_to_replication() {
     }
     // larderd rejects credentials without a rule, so removing the rules must be enough to disable replication.
     assert_eq!(manifests(&[credentials]), manifests(&[]));
+}
+
+#[test]
+fn a_large_pod_has_room_for_busy_connections_on_64_cores() {
+    needs!("helm");
+    const CONNECTIONS_MIB: u64 = 16;
+    for (limit_gib, measured_mib) in [(16, 110), (32, 193), (48, 235), (64, 255)] {
+        let all = manifests(&[&format!("memoryLimit={limit_gib}Gi")]);
+        let (_, nodes) = all.split_once("\nkind: StatefulSet\n").expect("nodes");
+        let (_, size) = nodes.split_once(" memory: ").expect("resources");
+        let (size, _) = size.split_once("Mi").expect("a unit");
+        let allowed_mib = size.parse::<u64>().expect("a size") - (limit_gib << 10);
+        assert!(
+            allowed_mib >= measured_mib + CONNECTIONS_MIB,
+            "{limit_gib} GiB: {allowed_mib} MiB"
+        );
+    }
 }
 
 #[test]

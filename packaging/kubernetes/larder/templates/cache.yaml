@@ -321,6 +321,8 @@ spec:
               containerPort: 9150
           {{- /* The memory budget of larderd with its most workers. Only a large cache needs more than the flat allowance. */}}
           {{- $budget := add 19 (max 15 (div $connLimit 512)) (min 48 (div $memoryLimit 42)) (div $memoryLimit 300) }}
+          {{- /* Its shards and arenas. */}}
+          {{- $budget = add $budget (min 48 (div $memoryLimit 682)) (div $memoryLimit 4096) }}
           {{- $allowance := add 64 (div $connLimit 128) }}
           {{- if $replicates }}
           {{- $budget = add $budget 20 (mul 15 (max 1 (len ($replication.rules | default list)))) (div $memoryLimit 27) }}
