@@ -45,7 +45,7 @@ const PAGES: &[Route<PageHandler>] = routes! {
     "/api" "this list" |_| Response::text(HttpStatus::Ok, paths());
     "/metrics" "metrics for Prometheus, text format 0.0.4" |call| Response::of(prometheus_text::CONTENT_TYPE, metrics(call.state, call.now));
     "/healthz" "200, or 503 with the threads that have not responded for 5 seconds" |call| health(call.state);
-    "/readyz" "200 `ready`, or 503 `loading` or `draining`; in a pair also 503 when `/healthz` fails" |call| readiness(call.state, call.request);
+    "/readyz" "200 `ready`, or 503 `loading` or `draining`, with the progress of a snapshot in a second line; in a pair also 503 when `/healthz` fails" |call| readiness(call.state, call.request);
     "/api/v1/stats" "counters: `stats`, `stats larder`" |call| json(&api::stats(call.state, call.now));
     "/api/v1/slabs" "slab classes and their items: `stats slabs`, `stats items`" |call| json(&api::slabs(call.state, call.now));
     "/api/v1/latency" "latency by command: `stats latency`" |call| json(&api::latency(call.state));
@@ -229,5 +229,19 @@ fn readiness(state: &AdminState, request: &HttpRequest<'_>) -> Response {
         Err(NotReady::Phase(phase)) => (HttpStatus::Unavailable, phase),
         Err(NotReady::Stuck(names)) => return stuck_threads(&names),
     };
-    Response::text(status, format!("{}\n", phase.name()))
+    let mut text = format!("{}\n", phase.name());
+    if phase == Phase::Loading
+        && let Some(load) = state
+            .shared
+            .server
+            .stats()
+            .snapshot
+            .and_then(|snapshot| snapshot.load)
+    {
+        text += &format!(
+            "snapshot: {}% loaded, about {} s left\n",
+            load.percent, load.remaining_s
+        );
+    }
+    Response::text(status, text)
 }

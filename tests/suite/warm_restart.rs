@@ -575,3 +575,45 @@ fn a_full_file_system_causes_evictions_and_no_crash() {
     );
     assert!(client.stat("evictions") > 500);
 }
+
+#[test]
+fn a_memory_file_that_fills_its_file_system_keeps_its_items() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mount = format!(
+        "mount -t tmpfs -o size=24m tmpfs {}",
+        path_text(folder.path())
+    );
+    let mut probe = std::process::Command::new("unshare");
+    if !probe
+        .args(["-m", "sh", "-c", &mount])
+        .output()
+        .is_ok_and(|it| it.status.success())
+    {
+        return skip("cannot mount a tmpfs");
+    }
+    let file = folder.path().join("memory");
+    // This server only holds the mount.
+    let mut command = std::process::Command::new("unshare");
+    command.args(["-m", "sh", "-c", &format!("{mount} && exec \"$@\""), "sh"]);
+    command.arg(crate::support::server::larderd());
+    let holder = Server::start_through(command, &[], &[]);
+    let inside = format!("/proc/{}/root{}", holder.pid(), path_text(&file));
+    let flags = ["-v", "-m", "24", "-e", &inside];
+    let value = incompressible(50_000);
+    let mut count = 0;
+    for round in 0..3 {
+        let mut server = Server::start(&flags);
+        let mut client = server.connect();
+        assert_eq!(client.stat("curr_items"), count, "{}", server.log());
+        for number in 0..600 {
+            client.ask(
+                format!("ms k{round}:{number} 50000\r\n{value}\r\n"),
+                "HD\r\n",
+            );
+        }
+        count = client.stat("curr_items");
+        assert!((400..600).contains(&count), "{count}");
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success());
+    }
+}

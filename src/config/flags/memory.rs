@@ -191,7 +191,7 @@ pub(super) const MEMORY: &[Setting] = &[
     Setting {
         name: "snapshot-rate",
         extended: Some("snapshot_rate"),
-        help: "Maximum rate of a background snapshot, in uncompressed megabytes per second. 0 removes the limit.",
+        help: "Maximum rate of a background snapshot, in megabytes of the cache per second. 0 removes the limit.",
         ..field! { "MEGABYTES", snapshot_rate,
             |value| value::size::<u64>(value, 1 << 20, 0..=1_048_576)? << 20, |rate| (rate >> 20).to_string()
         }

@@ -54,53 +54,40 @@ impl StorageSecret {
     }
 }
 
-/// Encrypts a file that is written sequentially.
-pub(crate) struct PartWriter {
-    cipher: Cipher,
-    /// Plaintext of the part that is not complete yet.
-    rest: Vec<u8>,
-    parts: u64,
+/// The header of a file that is encrypted with this cipher.
+pub(crate) fn head_of(cipher: &Cipher) -> Vec<u8> {
+    [&MAGIC[..], &cipher.id.to_bytes()].concat()
 }
 
-impl PartWriter {
-    pub(crate) fn new(secret: &StorageSecret) -> io::Result<Self> {
-        Ok(Self {
-            cipher: secret.new_cipher()?,
-            rest: Vec::with_capacity(PART_SIZE + TAG_SIZE),
-            parts: 0,
-        })
-    }
+/// The plaintext of one part of a file. Any thread can encrypt and write it.
+#[derive(Default)]
+pub(crate) struct Part {
+    number: u64,
+    bytes: Vec<u8>,
+}
 
-    /// The file header, which must be written first.
-    pub(crate) fn head(&self) -> Vec<u8> {
-        [&MAGIC[..], &self.cipher.id.to_bytes()].concat()
-    }
-
-    /// Adds plaintext, and returns the encrypted parts that it has completed, if any.
-    pub(crate) fn add(&mut self, mut content: &[u8]) -> Vec<u8> {
-        let mut out = Vec::new();
-        while self.rest.len() + content.len() >= PART_SIZE {
-            let (now, later) = content.split_at(PART_SIZE - self.rest.len());
-            self.rest.extend_from_slice(now);
-            content = later;
-            self.end_part(&mut out);
+impl Part {
+    /// Appends plaintext to the last part of a file, and returns the parts that it has completed.
+    pub(crate) fn add(&mut self, mut content: &[u8]) -> Vec<Self> {
+        let mut complete = Vec::new();
+        while let Some(piece) = content.split_off(..PART_SIZE - self.bytes.len()) {
+            self.bytes.extend_from_slice(piece);
+            let next = Self {
+                number: self.number + 1,
+                bytes: Vec::with_capacity(PART_SIZE + TAG_SIZE),
+            };
+            complete.push(std::mem::replace(self, next));
         }
-        self.rest.extend_from_slice(content);
-        out
+        self.bytes.extend_from_slice(content);
+        complete
     }
 
-    /// Encrypts and returns the last part.
-    pub(crate) fn finish(mut self) -> Vec<u8> {
-        let mut out = Vec::new();
-        self.end_part(&mut out);
-        out
-    }
-
-    fn end_part(&mut self, out: &mut Vec<u8>) {
-        self.cipher
-            .seal(part_nonce(self.parts), &[], &mut self.rest, 0);
-        self.parts += 1;
-        out.append(&mut self.rest);
+    pub(crate) fn write(mut self, cipher: &Cipher, file: &File) -> io::Result<()> {
+        cipher.seal(part_nonce(self.number), &[], &mut self.bytes, 0);
+        file.write_all_at(
+            &self.bytes,
+            HEAD_SIZE as u64 + self.number * SEALED_PART_SIZE,
+        )
     }
 }
 
@@ -202,12 +189,17 @@ mod tests {
 
     fn encrypted(secret: &StorageSecret, content: &[u8]) -> File {
         let mut file = tempfile::tempfile().unwrap();
-        let mut writer = PartWriter::new(secret).unwrap();
-        file.write_all(&writer.head()).unwrap();
-        for some in content.chunks(50_000) {
-            file.write_all(&writer.add(some)).unwrap();
+        let cipher = secret.new_cipher().unwrap();
+        file.write_all(&head_of(&cipher)).unwrap();
+        let mut last = Part::default();
+        let mut parts: Vec<_> = content
+            .chunks(50_000)
+            .flat_map(|some| last.add(some))
+            .collect();
+        parts.push(last);
+        for part in parts.into_iter().rev() {
+            part.write(&cipher, &file).unwrap();
         }
-        file.write_all(&writer.finish()).unwrap();
         file
     }
 

@@ -6,7 +6,8 @@ use larder_test_support::scale::everyday_or;
 
 use crate::item::Queue;
 use crate::slot::ShardSlot;
-use crate::snapshot::fuzz::read;
+use crate::snapshot::in_memory;
+use crate::testing::NOW;
 use crate::tests::{later, noise, run_maintenance, set, store, value};
 use crate::{Delete, LruPolicy, Store, StoreConfig, testing};
 
@@ -45,12 +46,6 @@ fn write_pages(store: &Store, seconds: std::ops::Range<u32>) {
     }
 }
 
-fn snapshot(store: &Store, now: Now) -> Vec<u8> {
-    let mut walk = store.begin_snapshot(now);
-    while !store.snapshot_step(&mut walk, now) {}
-    store.end_snapshot(walk, now).1
-}
-
 fn configs() -> [StoreConfig; 3] {
     let mut configs = [16; 3].map(testing::config);
     configs[1].lru.segmented = false;
@@ -85,7 +80,7 @@ fn idle_sessions_outlast_old_pages_after_a_snapshot() {
             ..later(80)
         };
         let store = store(&config);
-        read(&store, &snapshot(&old, end)).unwrap();
+        in_memory::read(&store, &in_memory::write(&old, end), NOW).unwrap();
         // Clients can be faster than the first maintenance.
         for number in 0..100 {
             set(
@@ -127,11 +122,11 @@ fn idle_sessions_outlast_a_burst_that_is_faster_than_maintenance() {
         unix_s: later(0).unix_s,
         ..later(80)
     };
-    let file = snapshot(&old, end);
+    let file = in_memory::write(&old, end);
     // The first size evicts within its class, and the second takes the pages of that class.
     for size in [1000, 3000] {
         let new = store(&config);
-        read(&new, &file).unwrap();
+        in_memory::read(&new, &file, NOW).unwrap();
         write(&new, "burst", 3_000_000 / size, size as usize, later(0));
         assert_eq!(lost_sessions(&new, later(0)), 0, "{size}");
         assert!(new.totals().evicted > 2000);
@@ -145,7 +140,7 @@ fn a_load_leaves_most_of_the_sorting_to_maintenance() {
         set(&old, format!("{number:05}").as_bytes(), b"value", later(0));
     }
     let new = store(&testing::config(16));
-    read(&new, &snapshot(&old, later(0))).unwrap();
+    in_memory::read(&new, &in_memory::write(&old, later(0)), NOW).unwrap();
     let has_unsorted_items = |slot: &ShardSlot| {
         let items = &slot.inspect().items;
         let next = |id| items.queues(id).next_unsorted(items.memory(), Queue::Hot);

@@ -54,7 +54,9 @@ fn neither_a_pin_of_another_store_nor_saving_releases_a_lent_value() {
 
     let store = store_with_value();
     let own = pin(&store, b"k", NOW).unwrap();
-    assert_refused_while_sending(&store, own, || drop(store.save_shard(0, NOW)));
+    assert_refused_while_sending(&store, own, || {
+        drop(store.save_shard(0, crate::Checksums::Computed, NOW))
+    });
 }
 
 #[test]
@@ -69,7 +71,7 @@ fn nothing_else_can_use_an_upload_that_is_being_received() {
         |store, foreign| _ = store.finish_upload(foreign, NOW),
         |store, mut foreign| _ = store.fill_upload(&mut foreign, b"b", NOW),
         |store, mut foreign| _ = store.receive_upload(&mut foreign, 1, &mut [], NOW, |_| 0),
-        |store, _| _ = store.save_shard(0, NOW),
+        |store, _| _ = store.save_shard(0, crate::Checksums::Computed, NOW),
     ];
     for misuse in misuses {
         let foreign = begin(&store(&config(4)));

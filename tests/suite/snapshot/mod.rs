@@ -3,6 +3,7 @@
 mod loading;
 mod once;
 mod preserved;
+mod stages;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

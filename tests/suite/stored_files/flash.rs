@@ -80,7 +80,7 @@ fn fixed_parts_of_a_flash_file_change_only_with_its_number() {
     let snapshot = |file| beginning(&fs::read(file).expect("a snapshot"));
     assert_eq!(
         snapshot(folder.path().join("snapshot")),
-        snapshot(stored_file("snapshot-003")),
+        snapshot(stored_file("snapshot-004")),
         "{CHANGED}"
     );
 }

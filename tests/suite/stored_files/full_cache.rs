@@ -72,6 +72,14 @@ const ARCHIVES: [Archive; 9] = [
     },
 ];
 
+/// Has only a snapshot, in which both kinds of values are compressed.
+const FORMAT_004: Archive = Archive {
+    name: "full-compressed-004.tar.gz",
+    small_count: 500,
+    large_count: 138,
+    large_value: table_row,
+};
+
 const LARGE_NUMBERS: std::ops::Range<usize> = 0..140;
 
 fn repeated_digit(number: usize) -> String {
@@ -133,7 +141,7 @@ fn the_memory_file_of_a_full_compressed_cache_opens_whole_and_stays_whole() {
 #[test]
 fn the_snapshot_of_a_full_compressed_cache_opens_whole() {
     larder_test_support::long_running!();
-    for archive in &ARCHIVES {
+    for archive in ARCHIVES.iter().chain([&FORMAT_004]) {
         let directory = unpacked(archive.name);
         let server = start("--snapshot", &directory.path().join("snapshot"));
         expect_all_items(&server, archive);

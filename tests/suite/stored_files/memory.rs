@@ -114,6 +114,9 @@ type Dictionaries = Vec<(u8, bool, Vec<u8>)>;
 
 type ArenaShift = u32;
 
+/// The access clock, whether pages have checksums, and the release. Only that release reads what follows.
+type Appendix<'b> = ((i64, Vec<(i64, i64)>), u8, &'b str);
+
 type Meta = ([u8; 16], u32, i64, Beginning, [u64; 4], Vec<Shard>);
 
 /// The marks of both files, and the beginning of `FILE.meta`.
@@ -123,9 +126,13 @@ fn beginning(folder: &Path) -> ([u8; 16], Vec<u8>, Beginning) {
     file.read_exact(&mut mark).expect("a mark");
     let meta = fs::read(folder.join("fx-m.meta")).expect("metadata");
     let (meta_mark, rest) = meta.split_at(16);
-    let (contents, digest): ((Meta, Dictionaries, ArenaShift), _) =
+    let (contents, rest): ((Meta, Dictionaries, ArenaShift), _) =
         postcard::take_from_bytes(rest).expect(CHANGED);
-    assert_eq!(digest.len(), 32, "{CHANGED}");
+    // Up to 0.13.0, only the digest follows.
+    if rest.len() != 32 {
+        let (appendix, _): (Appendix<'_>, _) = postcard::take_from_bytes(rest).expect(CHANGED);
+        assert!(appendix.2.starts_with("0."), "{CHANGED}");
+    }
     (mark, meta_mark.to_vec(), contents.0.3)
 }
 

@@ -8,7 +8,8 @@
 //! Some files are named after the number of their format: `memory-002` and `flash-01` are the formats of 0.3.0, and
 //! `memory-003` is that of 0.4.0 to 0.6.0. In `memory-004`, the format of 0.7.0, the value of `long` is compressed:
 //! other items made memory short, and were deleted before the shutdown. The same holds for `snapshot-003`, the format
-//! of 0.8.0 to 0.13.0. `memory-005` has the format of 0.9.0 to 0.13.0, but is from before those releases.
+//! of 0.8.0 to 0.13.0, and for `snapshot-004`. `memory-005` has the format of 0.9.0 to 0.13.0, but is from before those
+//! releases.
 //! `memory-006` has the format that 0.13.0 wrote only for several arenas, and `memory-006-small` has one arena.
 
 mod dump;

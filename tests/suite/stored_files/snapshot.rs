@@ -10,17 +10,18 @@ use crate::support::server::run;
 use crate::support::tier::skip;
 use crate::support::{Server, path_text, text_file};
 
-/// The bytes before the first item. Size and checksum of the first block depend on the items.
+/// The bytes before the first item. Size, checksum and compression of the first block depend on the items.
 pub(super) fn beginning(snapshot: &[u8]) -> Vec<u8> {
     let mut beginning = snapshot[..28].to_vec();
     beginning[16..20].fill(0);
+    beginning[23] &= 0x7f;
     beginning[24..].fill(0);
     beginning
 }
 
 #[test]
 fn snapshots_of_all_releases_open_whole() {
-    for release in ["0.1.0", "0.2.0", "003"] {
+    for release in ["0.1.0", "0.2.0", "003", "004"] {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("snapshot");
         fs::copy(stored_file(&format!("snapshot-{release}")), &file).expect("a copy");
@@ -104,7 +105,7 @@ fn the_beginning_of_a_snapshot_changes_only_with_its_number() {
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     stop(server);
     let written = fs::read(file).expect("a snapshot");
-    let stored = fs::read(stored_file("snapshot-003")).expect("a snapshot");
+    let stored = fs::read(stored_file("snapshot-004")).expect("a snapshot");
     assert_eq!(beginning(&written), beginning(&stored), "{CHANGED}");
 }
 

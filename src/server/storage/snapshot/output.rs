@@ -1,0 +1,134 @@
+//! The file of a new snapshot. Threads take their places in it one after the other, and then encrypt and write at the
+//! same time.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use parking_lot::{Mutex, MutexGuard};
+use rustix::fs::{Advice, fadvise};
+
+use super::super::encryption::{Part, StorageSecret, head_of};
+use super::super::store_lease::StoreLease;
+use crate::encryption::Cipher;
+use crate::store::snapshot::{BlockTally, MAGIC};
+use crate::util::atomic_file::AtomicFile;
+
+/// Bytes written between two syncs. Frequent syncs keep the disk queue short and leave the page cache to other files.
+const SYNC_SIZE: u64 = 16 << 20;
+
+pub(super) const MODE: u32 = 0o600;
+
+pub(super) struct SnapshotOutput<'s> {
+    lease: &'s StoreLease,
+    new: AtomicFile,
+    cipher: Option<Cipher>,
+    end: Mutex<End>,
+}
+
+/// The end of the file. Whoever has locked it adds the next blocks.
+#[derive(Default)]
+pub(super) struct End {
+    pub(super) tally: BlockTally,
+    /// Without encryption.
+    size: u64,
+    /// Unused without encryption.
+    part: Part,
+}
+
+/// Bytes that have their place in the file.
+#[must_use]
+pub(super) struct Placed<'b> {
+    at: u64,
+    bytes: &'b [u8],
+    /// With encryption, these are written instead.
+    parts: Vec<Part>,
+}
+
+impl<'s> SnapshotOutput<'s> {
+    /// Every snapshot begins as the temporary file of `path`, so that the next start finds what a crash has left. It is
+    /// renamed to `target`.
+    pub(super) fn new(
+        path: &Path,
+        target: &Path,
+        secret: Option<&StorageSecret>,
+        lease: &'s StoreLease,
+    ) -> io::Result<Self> {
+        let mut new = AtomicFile::begin(path, MODE)?;
+        target.clone_into(&mut new.path);
+        let cipher = secret.map(StorageSecret::new_cipher).transpose()?;
+        if let Some(cipher) = &cipher {
+            new.file.write_all_at(&head_of(cipher), 0)?;
+        }
+        let output = Self {
+            lease,
+            new,
+            cipher,
+            end: Mutex::default(),
+        };
+        output.write(output.place(&mut output.lock(), MAGIC))?;
+        Ok(output)
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.new.file
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, End> {
+        self.end.lock()
+    }
+
+    pub(super) fn place_blocks<'b>(&self, end: &mut End, blocks: &'b [u8]) -> Placed<'b> {
+        end.tally.add(blocks);
+        self.place(end, blocks)
+    }
+
+    fn place<'b>(&self, end: &mut End, bytes: &'b [u8]) -> Placed<'b> {
+        let at = end.size;
+        end.size += bytes.len() as u64;
+        let parts = if self.cipher.is_some() {
+            end.part.add(bytes)
+        } else {
+            Vec::new()
+        };
+        Placed { at, bytes, parts }
+    }
+
+    pub(super) fn write(&self, placed: Placed<'_>) -> io::Result<()> {
+        let Placed { at, bytes, parts } = placed;
+        let file = &self.new.file;
+        self.lease.during_io(|| {
+            match &self.cipher {
+                Some(cipher) => parts
+                    .into_iter()
+                    .try_for_each(|part| part.write(cipher, file))?,
+                None => file.write_all_at(bytes, at)?,
+            }
+            if at / SYNC_SIZE != (at + bytes.len() as u64) / SYNC_SIZE {
+                file.sync_data()?;
+                // Nothing reads the file before the next start. This is only a hint.
+                let _ = fadvise(file, 0, None, Advice::DontNeed);
+            }
+            Ok(())
+        })
+    }
+
+    /// Ends the file, and returns it with its size. `prepare` is called before it replaces the old one.
+    pub(super) fn finish(self, trailer: &[u8], prepare: impl FnOnce()) -> io::Result<(File, u64)> {
+        self.write(self.place(&mut self.lock(), trailer))?;
+        let end = self.end.into_inner();
+        self.lease.during_io(|| {
+            if let Some(cipher) = &self.cipher {
+                end.part.write(cipher, &self.new.file)?;
+            }
+            self.new.file.sync_data()
+        })?;
+        // Rename the file in a separate `during_io` call. If the sync above hangs and shutdown gives up on this thread,
+        // the first `during_io` never returns, so the old snapshot is not replaced.
+        self.lease.during_io(|| {
+            prepare();
+            Ok((self.new.finish()?, end.size))
+        })
+    }
+}
