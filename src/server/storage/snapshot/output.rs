@@ -15,8 +15,8 @@ use crate::encryption::Cipher;
 use crate::store::snapshot::{BlockTally, MAGIC};
 use crate::util::atomic_file::AtomicFile;
 
-/// Bytes written between two syncs. Frequent syncs keep the disk queue short and leave the page cache to other files.
-const SYNC_SIZE: u64 = 16 << 20;
+/// Bytes written between two syncs. The page cache has up to twice as many, which count against a container's memory.
+const SYNC_SIZE: u64 = 8 << 20;
 
 pub(super) const MODE: u32 = 0o600;
 
@@ -25,6 +25,8 @@ pub(super) struct SnapshotOutput<'s> {
     new: AtomicFile,
     cipher: Option<Cipher>,
     end: Mutex<End>,
+    /// Is locked after `end`, so no thread adds anything while a second sync waits for the first.
+    syncing: Mutex<()>,
 }
 
 /// The end of the file. Whoever has locked it adds the next blocks.
@@ -44,6 +46,8 @@ pub(super) struct Placed<'b> {
     bytes: &'b [u8],
     /// With encryption, these are written instead.
     parts: Vec<Part>,
+    /// Set if the file must be synced after these bytes.
+    sync: Option<MutexGuard<'b, ()>>,
 }
 
 impl<'s> SnapshotOutput<'s> {
@@ -66,6 +70,7 @@ impl<'s> SnapshotOutput<'s> {
             new,
             cipher,
             end: Mutex::default(),
+            syncing: Mutex::default(),
         };
         output.write(output.place(&mut output.lock(), MAGIC))?;
         Ok(output)
@@ -79,12 +84,12 @@ impl<'s> SnapshotOutput<'s> {
         self.end.lock()
     }
 
-    pub(super) fn place_blocks<'b>(&self, end: &mut End, blocks: &'b [u8]) -> Placed<'b> {
+    pub(super) fn place_blocks<'b>(&'b self, end: &mut End, blocks: &'b [u8]) -> Placed<'b> {
         end.tally.add(blocks);
         self.place(end, blocks)
     }
 
-    fn place<'b>(&self, end: &mut End, bytes: &'b [u8]) -> Placed<'b> {
+    fn place<'b>(&'b self, end: &mut End, bytes: &'b [u8]) -> Placed<'b> {
         let at = end.size;
         end.size += bytes.len() as u64;
         let parts = if self.cipher.is_some() {
@@ -92,11 +97,22 @@ impl<'s> SnapshotOutput<'s> {
         } else {
             Vec::new()
         };
-        Placed { at, bytes, parts }
+        let sync = (at / SYNC_SIZE != end.size / SYNC_SIZE).then(|| self.syncing.lock());
+        Placed {
+            at,
+            bytes,
+            parts,
+            sync,
+        }
     }
 
     pub(super) fn write(&self, placed: Placed<'_>) -> io::Result<()> {
-        let Placed { at, bytes, parts } = placed;
+        let Placed {
+            at,
+            bytes,
+            parts,
+            sync,
+        } = placed;
         let file = &self.new.file;
         self.lease.during_io(|| {
             match &self.cipher {
@@ -105,7 +121,7 @@ impl<'s> SnapshotOutput<'s> {
                     .try_for_each(|part| part.write(cipher, file))?,
                 None => file.write_all_at(bytes, at)?,
             }
-            if at / SYNC_SIZE != (at + bytes.len() as u64) / SYNC_SIZE {
+            if sync.is_some() {
                 file.sync_data()?;
                 // Nothing reads the file before the next start. This is only a hint.
                 let _ = fadvise(file, 0, None, Advice::DontNeed);
