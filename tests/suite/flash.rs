@@ -366,6 +366,25 @@ fn a_restart_continues_the_last_page() {
 }
 
 #[test]
+fn a_start_that_cannot_open_the_file_leaves_its_values_to_the_next() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let here = path_text(folder.path());
+    let (memory, flash) = (format!("{here}/memory"), FLAGS.replace("FOLDER", here));
+    let mut server = Server::start(&["-e", &memory, "-o", &flash]);
+    fill(&mut server.connect());
+    server.signal(Signal::TERM);
+    assert!(server.await_exit().success(), "{}", server.log());
+    let missing = FLAGS.replace("FOLDER", &format!("{here}/missing"));
+    let failed = run(&["-uroot", "-p", "-1", "-e", &memory, "-o", &missing], &[]);
+    assert_eq!(failed.code, Some(1), "{}", failed.stderr);
+
+    let server = Server::start(&["-e", &memory, "-o", &flash]);
+    let mut client = server.connect();
+    assert_eq!(client.stat("extstore_objects_used"), ITEM_COUNT);
+    expect_all(&mut client);
+}
+
+#[test]
 fn a_restart_without_the_file_forgets_its_values() {
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
