@@ -150,14 +150,14 @@ impl<'s> Restore<'s> {
 }
 
 impl Store {
-    /// Whether keeping the values as they are stored would lose items that a bulk load keeps. The sixth that its
-    /// encoder gains on a source that was compressed already is not worth the time, unless no item may be evicted.
+    /// Whether keeping the values as they are stored would lose items that a bulk load keeps.
     fn must_compress_anew(&self, source: &Source) -> bool {
         let limit = self.memory_limit();
         if !self.compresses() {
             false
         } else if self.evicts() {
-            source.memory_size > limit && source.compressed_size_max < self.compression.size_max()
+            // The oldest few are not worth the time, because `-m auto` varies a little from start to start.
+            source.memory_size > limit + limit / 32
         } else if source.layout == self.layout() {
             source.memory_size > limit
         } else {
