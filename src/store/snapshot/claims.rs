@@ -57,7 +57,7 @@ impl Claims {
         self.expected = None;
     }
 
-    pub(super) fn progress(&self) -> f64 {
-        self.unclaimed.start as f64 / self.unclaimed.end as f64
+    pub(super) fn progress(&self) -> (u64, u64) {
+        (self.unclaimed.start, self.unclaimed.end)
     }
 }

@@ -15,6 +15,7 @@ mod loader;
 mod time_shift;
 
 use std::io::{Read, Seek};
+use std::sync::atomic::Ordering;
 
 use larder_base::time::Now;
 use parking_lot::Mutex;
@@ -92,6 +93,9 @@ impl<'s> Restore<'s> {
             }
             _ => Some(BulkLoad::new(ActiveItems::Compress)),
         };
+        store
+            .is_restoring
+            .store(bulk_load.is_none(), Ordering::Relaxed);
         Self {
             store,
             shift,
@@ -128,15 +132,15 @@ impl<'s> Restore<'s> {
         result
     }
 
-    /// The part of the file that threads have begun to load, between 0 and 1.
-    pub fn progress(&self) -> f64 {
+    /// The offset up to which threads have begun to load the file, and that of its last item's end.
+    pub fn progress(&self) -> (u64, u64) {
         self.claims.lock().progress()
     }
 
     /// Must be called once all threads have loaded all blocks.
     pub fn finish(self, now: Now) -> Restored {
-        let mut restored = self.restored.into_inner();
-        restored.evicted += self.overflow.into_inner().take_evictions(self.store);
+        let mut restored = *self.restored.lock();
+        restored.evicted += self.overflow.lock().take_evictions(self.store);
         if !self.store.evicts() {
             // With eviction disabled (`-M`), report the old items that were dropped for newer ones as refused, not
             // evicted.
@@ -146,6 +150,12 @@ impl<'s> Restore<'s> {
         }
         self.store.end_restore_of(self.shift, now);
         restored
+    }
+}
+
+impl Drop for Restore<'_> {
+    fn drop(&mut self) {
+        self.store.is_restoring.store(false, Ordering::Relaxed);
     }
 }
 
