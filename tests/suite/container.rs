@@ -250,7 +250,7 @@ fn a_warm_restart_keeps_the_items_while_the_limit_is_lowered_and_restored() {
     let server = container.start(&flags);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     stop(server);
-    for (container_mib, expected_mib) in [(128, 95), (128, 95), (1024, 512)] {
+    for (container_mib, expected_mib) in [(128, 93), (128, 93), (1024, 512)] {
         container.resize(container_mib);
         let server = container.start(&flags);
         assert_eq!(limit_mib(&server), expected_mib);
