@@ -15,21 +15,27 @@ use crate::support::{Client, Server, path_text, preload};
 
 const ITEM_COUNT: usize = 12;
 
-/// Kills the process before its file operation number `KILL_AT`.
+/// Kills the process before its file operation number `KILL_AT`. A negative number counts reads and writes instead of
+/// the others. Their number varies, so a common count could skip the steps after them.
 const KILLER: &str = r#"
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
 static int count;
-static void step(void) {
-    if (__atomic_add_fetch(&count, 1, __ATOMIC_SEQ_CST) == atoi(getenv("KILL_AT"))) raise(SIGKILL);
+static void count_to(int sign) {
+    int last = sign * atoi(getenv("KILL_AT"));
+    if (last > 0 && __atomic_add_fetch(&count, 1, __ATOMIC_SEQ_CST) == last) raise(SIGKILL);
 }
+static void step(void) { count_to(1); }
 ssize_t pread64(int fd, void *to, size_t size, off64_t at) {
-    if (size > 100) step();
+    if (size > 100) count_to(-1);
     return REAL(pread64)(fd, to, size, at);
 }
-ssize_t pwrite64(int fd, const void *from, size_t size, off64_t at) { step(); return REAL(pwrite64)(fd, from, size, at); }
+ssize_t pwrite64(int fd, const void *from, size_t size, off64_t at) {
+    count_to(-1);
+    return REAL(pwrite64)(fd, from, size, at);
+}
 int ftruncate64(int fd, off64_t size) { step(); return REAL(ftruncate64)(fd, size); }
 int fdatasync(int fd) { step(); return 0; }
 int fsync(int fd) { step(); return 0; }
@@ -70,7 +76,7 @@ fn numbers_in(server: &Server) -> Vec<usize> {
 
 /// Starts a server that dies at some operation, deletes an item if it serves, and stops it. Returns whether the item
 /// was deleted, and whether the server has survived.
-fn delete_and_stop(library: &str, kill_at: usize, flags: &[&str]) -> (bool, bool) {
+fn delete_and_stop(library: &str, kill_at: i32, flags: &[&str]) -> (bool, bool) {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let listen = format!("--listen={address}");
     let mut command = Command::new("env");
@@ -99,7 +105,8 @@ fn check_kills(option: &str) {
     let flags = ["-v", "-m", "64", "-t", "2", option, path_text(&file)];
     let mut outcomes = std::collections::BTreeSet::new();
     let mut server = Server::start(&flags);
-    for kill_at in 1.. {
+    let mut kill_at: i32 = -1;
+    loop {
         fill(&server);
         stop(server, Signal::TERM);
         let (has_deleted, has_survived) = delete_and_stop(&library, kill_at, &flags);
@@ -113,10 +120,14 @@ fn check_kills(option: &str) {
             is_whole || numbers.is_empty() && !has_survived,
             "{kill_at}: {numbers:?}"
         );
-        if has_survived {
+        if !has_survived {
+            outcomes.insert((has_deleted, is_whole));
+            kill_at += kill_at.signum();
+        } else if kill_at < 0 {
+            kill_at = 1;
+        } else {
             break;
         }
-        outcomes.insert((has_deleted, is_whole));
     }
     assert_eq!(
         outcomes.len(),
