@@ -255,7 +255,12 @@ impl FlashWriter {
             item_size: tuning.item_size,
             idle_min_s: tuning.item_age_s,
         };
-        let size_max = self.shared.settings.at_startup().flash.write_buffer_size;
+        // Picked values cannot be evicted, so requests might evict stubs instead. One is enough to find out whether
+        // writing works again.
+        let size_max = match self.is_failing {
+            true => 1,
+            false => self.shared.settings.at_startup().flash.write_buffer_size,
+        };
         let mut has_moved = false;
         let shard_count = self.shared.store.shard_count();
         let first = self.next_shard;
