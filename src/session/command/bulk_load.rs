@@ -16,7 +16,7 @@ use crate::protocol::text::reply;
 use crate::session::flash::room::RoomRequest;
 use crate::session::request_context::RequestContext;
 use crate::session::{LongCommand, Next, Session, SessionState, SessionStep, WaitLimit};
-use crate::store::{ActiveItems, BulkLoad, RoomStep};
+use crate::store::{BulkLoad, LoadSource, RoomStep};
 
 /// A `bulk_load` that has not been answered yet.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ struct MakingRoom {
 
 impl Session {
     pub(in crate::session) fn announce_batch(&mut self, size: u64) {
-        let new_load = || BulkLoad::new(ActiveItems::Skip);
+        let new_load = || BulkLoad::new(LoadSource::Transfer);
         let rare = self.rare.get_or_insert_default();
         let load = rare.bulk_load.get_or_insert_with(new_load);
         load.waits_for_flash = true;

@@ -13,7 +13,7 @@ use super::pair::PairSlot;
 use crate::cluster::Node;
 use crate::cluster::replication::Replication;
 use crate::session::write::prefix_filter::PrefixFilter;
-use crate::store::{ActiveItems, BulkLoad, ScanCursor};
+use crate::store::{BulkLoad, LoadSource, ScanCursor};
 
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
 pub(crate) type DueFlushes = HashMap<Vec<u8>, i64>;
@@ -74,7 +74,7 @@ impl NodeReplication {
             skipped: AtomicU64::new(0),
             due_flushes: Mutex::new(due_flushes),
             held: Mutex::default(),
-            fills: BulkLoad::new(ActiveItems::Skip),
+            fills: BulkLoad::new(LoadSource::Transfer),
             fill_size: AtomicU64::new(0),
             has_periodic_state: AtomicBool::new(false),
             needs_snapshot: AtomicBool::new(needs_snapshot),

@@ -4,7 +4,7 @@ use larder_base::time::Now;
 use larder_test_support::scale::chosen_seed;
 
 use super::tests::{compressing, key, load_one};
-use super::{ActiveItems, BulkLoad};
+use super::{BulkLoad, LoadSource};
 use crate::testing::NOW;
 use crate::tests::{later, run_maintenance, set, value};
 
@@ -81,7 +81,7 @@ impl Workload {
     /// The number of items that an equal store has after loading these.
     fn load(&self, numbers: &[usize]) -> usize {
         let store = compressing(MEMORY_MB);
-        let load = BulkLoad::new(ActiveItems::Compress);
+        let load = BulkLoad::new(LoadSource::Transfer);
         for number in numbers {
             load_one(&store, &load, *number, &self.value(*number));
         }

@@ -47,7 +47,7 @@ fn three_times_the_memory_is_loaded_with_and_without_maintenance() {
     larder_test_support::long_running!();
     for maintenance_interval in [usize::MAX, 10] {
         let store = compressing(2);
-        let load = BulkLoad::new(ActiveItems::Skip);
+        let load = BulkLoad::new(LoadSource::Transfer);
         for number in 0..6000 {
             load_one(&store, &load, number, &record(0, number));
             if (number + 1) % maintenance_interval == 0 {
@@ -65,7 +65,7 @@ fn three_times_the_memory_is_loaded_with_and_without_maintenance() {
 fn the_dictionary_follows_a_change_of_the_values() {
     larder_test_support::long_running!();
     let store = compressing(2);
-    let load = BulkLoad::new(ActiveItems::Skip);
+    let load = BulkLoad::new(LoadSource::Transfer);
     for number in 0..5000 {
         load_one(&store, &load, number, &record(number / 2500, number));
     }
@@ -86,7 +86,7 @@ fn a_load_into_a_full_cache_gets_its_own_dictionary() {
         let noise = (0..125).flat_map(|at| hasher.hash_one((number, at)).to_le_bytes());
         set(&store, &key(number), &Vec::from_iter(noise), EARLIER);
     }
-    let load = BulkLoad::new(ActiveItems::Skip);
+    let load = BulkLoad::new(LoadSource::Transfer);
     for number in 0..4000 {
         load_one(&store, &load, number, &record(0, number));
     }
@@ -97,14 +97,13 @@ fn a_load_into_a_full_cache_gets_its_own_dictionary() {
 #[test]
 fn the_working_set_of_a_running_server_stays_plain() {
     larder_test_support::long_running!();
-    for (active_items, is_compressed) in [(ActiveItems::Skip, false), (ActiveItems::Compress, true)]
-    {
+    for (source, is_compressed) in [(LoadSource::Transfer, false), (LoadSource::Snapshot, true)] {
         let store = compressing(2);
         set(&store, b"hot", &record(0, 0), NOW);
         for _ in 0..2 {
             assert!(value(&store, b"hot", NOW).is_ok());
         }
-        let load = BulkLoad::new(active_items);
+        let load = BulkLoad::new(source);
         for number in 0..5500 {
             load_one(&store, &load, number, &record(0, number));
         }
@@ -126,7 +125,7 @@ fn nothing_is_compressed_while_compression_is_off_or_limited_to_smaller_values()
     for size_max in [0, 500] {
         let store = compressing(2);
         store.set_compression(size_max, SharedDictionaries::Allowed);
-        let load = BulkLoad::new(ActiveItems::Skip);
+        let load = BulkLoad::new(LoadSource::Transfer);
         for number in 0..3000 {
             load_one(&store, &load, number, &record(0, number));
         }
@@ -142,7 +141,7 @@ fn a_load_that_outruns_the_flash_tier_compresses_above_its_threshold() {
         64 << 20,
     ))));
     store.set_compression(512, SharedDictionaries::Allowed);
-    let load = BulkLoad::new(ActiveItems::Skip);
+    let load = BulkLoad::new(LoadSource::Transfer);
     for number in 0..2500 {
         load_one(&store, &load, number, &record(0, number));
     }
@@ -180,7 +179,7 @@ fn a_huge_batch_leaves_part_of_its_work_to_the_following_ones() {
     for number in 0..30_000 {
         store.put_compressed(&store.key(&key(number)), &SET, &record(0, number), NOW);
     }
-    let load = BulkLoad::new(ActiveItems::Skip);
+    let load = BulkLoad::new(LoadSource::Transfer);
     let has_finished_pass_after = |size| {
         load.announce(size);
         while store.make_room(&load, NOW) == RoomStep::More {}

@@ -112,7 +112,7 @@ impl Store {
             let active = self.compression.active();
             // The caller may be using the compressor of this thread.
             let mut compressor = Compressor::default();
-            let dictionary = active.best_for(value)?;
+            let dictionary = active.best_for(value, Effort::Thorough)?;
             let small =
                 compressor.compress(value, put.client_flags, dictionary, Effort::Thorough)?;
             let mut shard = self.lock(number, now);

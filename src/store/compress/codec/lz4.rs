@@ -8,7 +8,8 @@
 //! the C library, and saves an eighth fewer bytes. Start reading at `Dictionary::write_block`.
 //!
 //! The thorough encoder, `write_thorough_block`, follows hash chains through the dictionary and the value, takes the
-//! longest match, and defers it if the next position has a longer one (lazy matching).
+//! longest match, and defers it if the next position has a longer one (lazy matching). It takes ten times as long, and
+//! its blocks are 9% to 19% smaller.
 //!
 //! **Invariant:** a block is decompressed with the dictionary that compressed it. Any other would yield wrong bytes.
 
@@ -31,6 +32,12 @@ const COUNTER_BITS: u32 = 18;
 /// `LITERALS_PER_STEP` unmatched bytes. Skipping loses little, because matches are also extended backwards.
 const STEP: usize = 3;
 const LITERALS_PER_STEP: usize = 16;
+
+/// The step of [`Effort::Transfer`]. It takes a tenth more time, and the blocks are 1% to 5% smaller.
+const TRANSFER_STEP: usize = 2;
+
+/// The number of words that [`Dictionary::likeness`] looks up.
+const PROBE_COUNT: usize = 32;
 
 /// Minimum length of a match of the thorough encoder. Shorter ones save a byte or two, and each match slows down
 /// decompression.
@@ -63,11 +70,13 @@ pub(crate) struct Dictionary {
     chains: OnceLock<HashChains>,
 }
 
-/// Selects the encoder. Both write the same format.
+/// Selects the encoder. All write the same format.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Effort {
     Fast,
-    /// For bulk loads: slower, with smaller blocks.
+    /// The fast encoder with a smaller step, so that the items of a full cache fit into another of the same size.
+    Transfer,
+    /// For values that this encoder may have compressed before, and that must fit again.
     Thorough,
 }
 
@@ -130,7 +139,8 @@ impl Dictionary {
         // The worst case is a block of only literals, plus their length.
         out.resize(start + limit.min(value.len() + value.len() / 255 + 2), 0);
         let size = match effort {
-            Effort::Fast => self.write_block(value, &mut out[start..]),
+            Effort::Fast => self.write_block::<STEP>(value, &mut out[start..]),
+            Effort::Transfer => self.write_block::<TRANSFER_STEP>(value, &mut out[start..]),
             Effort::Thorough => write_thorough_block(self, value, &mut out[start..]),
         };
         out.truncate(start + size.unwrap_or(0));
@@ -155,15 +165,24 @@ impl Dictionary {
         is_complete
     }
 
+    /// How many of some evenly spread words of a value the fast encoder would find.
+    pub(crate) fn likeness(&self, value: &[u8]) -> usize {
+        let positions = (0..value.len()).step_by(value.len() / PROBE_COUNT + 1);
+        let words = positions.map(|at| word_at(value, at));
+        words
+            .filter(|word| self.tags[hash(*word)] == tag(*word))
+            .count()
+    }
+
     /// Returns the size of the block, or `None` if `out` is too small.
-    fn write_block(&self, value: &[u8], out: &mut [u8]) -> Option<usize> {
+    fn write_block<const SKIP: usize>(&self, value: &[u8], out: &mut [u8]) -> Option<usize> {
         let mut written = 0;
         let mut literals = 0;
         let mut at = 0;
         let mut seen = [0; 1 << SEEN_BITS];
         while at + MARGIN <= value.len() {
             let Some(mut found) = self.find(value, at, &mut seen) else {
-                at += STEP + (at - literals) / LITERALS_PER_STEP;
+                at += SKIP + (at - literals) / LITERALS_PER_STEP;
                 continue;
             };
             let end = at + found.size;
@@ -424,7 +443,11 @@ mod tests {
     }
 
     fn effort() -> impl Strategy<Value = Effort> {
-        prop_oneof![Just(Effort::Fast), Just(Effort::Thorough)]
+        prop_oneof![
+            Just(Effort::Fast),
+            Just(Effort::Transfer),
+            Just(Effort::Thorough)
+        ]
     }
 
     fn compress(dictionary: &Dictionary, value: &[u8], effort: Effort) -> Vec<u8> {
@@ -482,8 +505,8 @@ mod tests {
             let value = &dictionary.bytes()[300..300 + size];
             // The thorough encoder is too slow for all sizes in a debug build.
             let efforts = match size % 64 == 0 || size < 64 {
-                true => &[Effort::Fast, Effort::Thorough][..],
-                false => &[Effort::Fast],
+                true => &[Effort::Fast, Effort::Transfer, Effort::Thorough][..],
+                false => &[Effort::Fast, Effort::Transfer],
             };
             for effort in efforts {
                 let block = compress(dictionary, value, *effort);

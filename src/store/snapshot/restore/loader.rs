@@ -12,6 +12,7 @@ use super::link::{LiveItem, Outcome, Value};
 use super::{Restore, Restored};
 use crate::api::{HashedKey, PutStatus};
 use crate::bulk_load::{BulkLoad, RoomStep};
+use crate::compress::codec::lz4::Effort;
 use crate::compress::foreign::ForeignBlocks;
 use crate::compress::state::Compressed;
 use crate::evict::retry::MayEvict;
@@ -289,11 +290,11 @@ impl<'r> Loader<'r> {
             return;
         }
         let store = self.store;
-        let effort = store.effort_for(if self.is_compressing() {
-            Compress::Now
+        let effort = if self.is_compressing() {
+            Some(Effort::Thorough)
         } else {
-            Compress::Later
-        });
+            store.effort_for(Compress::Later)
+        };
         let status = match effort {
             Some(effort) if store.compression.is_for_dictionary(plain.len()) => store
                 .compression
@@ -309,7 +310,8 @@ impl<'r> Loader<'r> {
     fn finish_plain(&mut self, status: PutStatus, key: &HashedKey<'_>, size: usize, now: Now) {
         self.count(status);
         if status == PutStatus::Stored && self.is_compressing() {
-            self.store.compress_loaded(key, size, now);
+            self.store
+                .compress_loaded_with(key, size, Effort::Thorough, now);
         }
     }
 

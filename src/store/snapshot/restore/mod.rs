@@ -26,7 +26,7 @@ use super::claims::Claims;
 use super::format::{SnapshotError, Source};
 use super::overflow::Overflow;
 use crate::Store;
-use crate::bulk_load::{ActiveItems, BulkLoad};
+use crate::bulk_load::{BulkLoad, LoadSource};
 use crate::compress::foreign::ForeignDictionaries;
 use crate::index::LOAD_MAX;
 use crate::slot::Exempt;
@@ -91,7 +91,7 @@ impl<'s> Restore<'s> {
                 }
                 None
             }
-            _ => Some(BulkLoad::new(ActiveItems::Compress)),
+            _ => Some(BulkLoad::new(LoadSource::Snapshot)),
         };
         store
             .is_restoring
