@@ -8,6 +8,7 @@ mod checksum;
 pub(super) mod dump;
 mod encoding;
 mod encryption;
+mod gzip;
 pub(super) mod load;
 mod reader;
 mod resume;
