@@ -3,16 +3,20 @@
 
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
+use larder_base::limits::COMPRESSED_VALUE_SIZE_MAX;
 use larder_base::time::Now;
+use parking_lot::MutexGuard;
 
 use super::codec::check::is_valid_block;
 use super::codec::lz4::Dictionary;
+use super::dictionary::renewal::Renewal;
 use super::state::{Compressed, DICTIONARY_COUNT, NumberedDictionary, SIZES, SavedDictionary};
-use crate::Store;
 use crate::item::compressed::{
-    BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout, PREFIX_SIZE, Segment, number_of, size_of,
+    BLOCK_HEADER_SIZE, LAYOUT_SIZE, Layout, PREFIX_SIZE, Segment, number_of, prefix_for, size_of,
 };
 use crate::slot::Exempt;
+use crate::{Store, value_size};
 
 /// The dictionaries of another store, by the number of their slot there.
 #[derive(Debug, Default)]
@@ -37,20 +41,68 @@ impl ForeignDictionaries {
         all
     }
 
-    /// Returns `None` unless `bytes` are a small compressed value that a get could decompress.
+    /// Like [`CompressedValue::check`], with the dictionary that the value names.
     #[inline]
-    pub(crate) fn check<'v>(&'v self, bytes: &'v [u8]) -> Option<Compressed<'v>> {
-        let block = bytes.get(PREFIX_SIZE..)?;
-        let dictionary = self.slots[number_of(bytes)].as_ref()?;
-        let size = size_of(bytes) as usize;
-        let is_valid = SIZES.contains(&size)
-            && size > bytes.len()
-            && is_valid_block(block, size, dictionary.dictionary.bytes().len());
-        is_valid.then_some(Compressed { bytes, dictionary })
+    pub(crate) fn check<'v>(&'v self, bytes: &'v [u8]) -> Option<CompressedValue<'v>> {
+        let number = number_of(bytes.get(..PREFIX_SIZE)?);
+        CompressedValue::check(bytes, self.slots[number].as_ref())
     }
 }
 
-impl Compressed<'_> {
+/// A whole value in one of the compressed forms, which a get could decompress.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CompressedValue<'v> {
+    Small(Compressed<'v>),
+    Blocks(&'v [u8]),
+}
+
+impl<'v> CompressedValue<'v> {
+    /// Returns `None` if the bytes are invalid, or if they need a dictionary and there is none.
+    #[inline]
+    pub(crate) fn check(
+        bytes: &'v [u8],
+        dictionary: Option<&'v Arc<NumberedDictionary>>,
+    ) -> Option<Self> {
+        if let Some((mut blocks, rest)) = ForeignBlocks::begin(bytes, bytes.len().try_into().ok()?)
+        {
+            blocks.check(rest)?;
+            return blocks.is_complete().then_some(Self::Blocks(bytes));
+        }
+        let (prefix, block) = bytes.split_at_checked(PREFIX_SIZE)?;
+        let dictionary = dictionary?;
+        let size = size_of(prefix) as usize;
+        let is_valid = SIZES.contains(&size)
+            && size > bytes.len()
+            && is_valid_block(block, size, dictionary.text().len());
+        is_valid.then_some(Self::Small(Compressed { bytes, dictionary }))
+    }
+
+    pub(crate) const fn bytes(&self) -> &'v [u8] {
+        match *self {
+            Self::Small(Compressed { bytes, .. }) | Self::Blocks(bytes) => bytes,
+        }
+    }
+
+    pub(crate) fn plain_size(&self) -> u32 {
+        size_of(self.bytes())
+    }
+
+    pub(crate) fn decompress(&self) -> Vec<u8> {
+        let bytes = match self {
+            Self::Small(small) => return small.decompress(),
+            Self::Blocks(bytes) => bytes,
+        };
+        let mut plain = Vec::with_capacity(self.plain_size() as usize);
+        ForeignBlocks::begin(bytes, value_size(bytes))
+            .and_then(|(mut blocks, rest)| {
+                blocks.decompress(rest, |it| plain.extend_from_slice(it))
+            })
+            .expect("a compressed value is damaged");
+        plain
+    }
+}
+
+impl<'v> Compressed<'v> {
     pub(crate) fn plain_size(&self) -> u32 {
         size_of(self.bytes)
     }
@@ -63,24 +115,28 @@ impl Compressed<'_> {
         assert!(is_whole, "a compressed value is damaged");
         plain
     }
+
+    /// Copies the value into `buffer`, with the number that its dictionary has in this store.
+    pub(crate) fn renumber(self, buffer: &'v mut ArrayVec<u8, COMPRESSED_VALUE_SIZE_MAX>) -> Self {
+        let prefix = prefix_for(self.dictionary.number, self.plain_size() as usize);
+        buffer.extend(prefix.expect("the size has been checked"));
+        buffer
+            .try_extend_from_slice(&self.bytes[PREFIX_SIZE..])
+            .expect("the value has shrunk");
+        Self {
+            bytes: buffer,
+            ..self
+        }
+    }
 }
 
 impl Store {
     /// Installs the dictionaries whose slots are free. No shard accepts a value that needs one of the others. They stay
     /// active as long as [`Self::keep_dictionaries`] is called.
     pub(crate) fn adopt_dictionaries(&self, foreign: &ForeignDictionaries, now: Now) {
-        // Otherwise a training could choose the same slot.
-        let mut renewal = self.compression.renewal.lock();
-        if !self.uses_dictionaries() {
+        let Some(_renewal) = self.begin_adoption(now) else {
             return;
-        }
-        // A flush that maintenance noticed only later would retire the new dictionaries.
-        self.reset_dictionary_after_flush(&mut renewal, now);
-        self.keep_dictionaries(now);
-        for slot in &self.slots {
-            let mut shard = slot.lock_without_flush(Exempt::Restore);
-            shard.compression.dictionaries.free_unused();
-        }
+        };
         let dictionaries = foreign.slots.iter().flatten();
         for dictionary in dictionaries.filter(|it| self.is_free(it.number)) {
             if foreign.current == Some(dictionary.number) {
@@ -89,6 +145,48 @@ impl Store {
                 self.activate(dictionary);
             }
         }
+    }
+
+    /// Like [`Self::adopt_dictionaries`] for one dictionary of a peer, which may get any slot. Without one, the result
+    /// serves only to decompress values.
+    pub fn adopt_dictionary(&self, text: &[u8], now: Now) -> Arc<NumberedDictionary> {
+        let new = |number| {
+            let dictionary = Dictionary::new(text.to_vec());
+            Arc::new(NumberedDictionary { number, dictionary })
+        };
+        let Some(_renewal) = self.begin_adoption(now) else {
+            return new(0);
+        };
+        let own = self.slots.iter().find_map(|slot| {
+            let shard = slot.inspect();
+            let mut slots = shard.compression.dictionaries.slots.iter().flatten();
+            let same = slots.find(|it| it.dictionary.text() == text)?;
+            Some(Arc::clone(&same.dictionary))
+        });
+        let Some(dictionary) = own.or_else(|| self.slot_for_load().map(new)) else {
+            return new(0);
+        };
+        let active = self.compression.active();
+        if !active.0.iter().any(|it| Arc::ptr_eq(it, &dictionary)) {
+            self.add_for_load(&dictionary);
+        }
+        dictionary
+    }
+
+    /// Frees the unused slots, and keeps a training from taking them. `None` if dictionaries are not allowed.
+    fn begin_adoption(&self, now: Now) -> Option<MutexGuard<'_, Renewal>> {
+        let mut renewal = self.compression.renewal.lock();
+        if !self.uses_dictionaries() {
+            return None;
+        }
+        // A flush that maintenance noticed only later would retire the new dictionaries.
+        self.reset_dictionary_after_flush(&mut renewal, now);
+        self.keep_dictionaries(now);
+        for slot in &self.slots {
+            let mut shard = slot.lock_without_flush(Exempt::Restore);
+            shard.compression.dictionaries.free_unused();
+        }
+        Some(renewal)
     }
 }
 

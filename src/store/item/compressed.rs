@@ -127,6 +127,13 @@ fn size_of_large(compressed: &[u8]) -> u32 {
     Layout::read(compressed).map_or(0, |layout| layout.plain_size)
 }
 
+/// The prefix of a small value. `None` if the number of the dictionary has too many bits.
+#[inline(always)]
+pub(crate) fn prefix_for(number: usize, plain_size: usize) -> Option<[u8; PREFIX_SIZE]> {
+    let prefix = u16::try_from(number << 12 | plain_size).ok()?;
+    Some(prefix.to_le_bytes())
+}
+
 pub(crate) fn number_of(compressed: &[u8]) -> usize {
     usize::from(prefix_of(compressed) >> 12)
 }

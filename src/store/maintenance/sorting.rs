@@ -18,7 +18,7 @@ use larder_base::time::Now;
 use larder_base::uptime::Uptime;
 
 use crate::item::tick::{StoredTick, Tick};
-use crate::item::{Flag, ItemHeader, Queue};
+use crate::item::{Flag, ItemHeader, Queue, State};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::policy::{EVICTION_ORDER, Keeps};
@@ -72,7 +72,7 @@ struct Runs {
     ends: Vec<RunEnd>,
     /// Times are rounded to this many significant bits.
     precision: u32,
-    /// The items that have been sorted since compression last started at the tail.
+    /// The plain items that have been sorted since compression last started at the tail.
     unvisited_count: u32,
 }
 
@@ -297,9 +297,9 @@ impl Items {
             });
             self.sort_after(id, handle, older);
             count += 1;
+            runs.unvisited_count += u32::from(!header.has(State::COMPRESSED));
         }
         // Compression walks the queue too, and misses the items that were inserted behind its position.
-        runs.unvisited_count += count;
         if runs.unvisited_count > self.queues(id).total() / 4 {
             runs.unvisited_count = 0;
             self.queues_mut(id).forget_visits();

@@ -14,7 +14,8 @@ use super::put::PutDecision;
 use crate::api::{HashedKey, Put, PutMode, PutReply};
 use crate::compress::codec::blocks::Encoder;
 use crate::compress::codec::lz4::Effort;
-use crate::compress::state::{Compressed, Compressor, SIZES};
+use crate::compress::foreign::CompressedValue;
+use crate::compress::state::{Compressor, SIZES};
 use crate::evict::retry::{Attempt, MayEvict};
 use crate::item::compressed::BLOCK_SIZE;
 use crate::item::{self, ItemSpec, State};
@@ -31,13 +32,6 @@ pub struct RewriteBuffer {
     pub bytes: Vec<u8>,
     size: usize,
     buffered_size: Arc<AtomicUsize>,
-}
-
-/// The compressed form of a value.
-#[derive(Clone, Copy)]
-enum Form<'v> {
-    Small(Compressed<'v>),
-    Blocks(&'v [u8]),
 }
 
 impl Drop for RewriteBuffer {
@@ -116,7 +110,7 @@ impl Store {
             let small =
                 compressor.compress(value, put.client_flags, dictionary, Effort::Thorough)?;
             let mut shard = self.lock(number, now);
-            let reply = shard.put_form(key, put, value_size(value), Form::Small(small), now);
+            let reply = shard.put_form(key, put, CompressedValue::Small(small), now);
             return reply.ok()?.inspect(|reply| finish(&mut shard, reply));
         }
         if value.len() <= *SIZES.end() || value.len() > self.compression.size_max() as usize {
@@ -129,8 +123,7 @@ impl Store {
                 if attempt == Attempt::Last && effort == Effort::Thorough {
                     shard.free_old_item(key, put);
                 }
-                let reply =
-                    shard.put_form(key, put, value_size(value), Form::Blocks(&blocks), now)?;
+                let reply = shard.put_form(key, put, CompressedValue::Blocks(&blocks), now)?;
                 Ok(reply.inspect(|reply| finish(shard, reply)))
             });
             if let Ok(reply) = stored {
@@ -157,34 +150,25 @@ impl Shard {
         &mut self,
         key: &HashedKey<'_>,
         put: &Put,
-        plain_size: u32,
-        form: Form<'_>,
+        form: CompressedValue<'_>,
         now: Now,
     ) -> Result<Option<PutReply>, AllocError> {
-        let plain = self.put_spec(key, put, plain_size);
-        let classes = self.items.classes();
-        let Some(plain_class) = classes.chunk_class_for(&plain) else {
+        let Some((_, class)) = self.spec_if_accepted(key, put, &form) else {
             return Ok(None);
         };
-        let class = classes.chunk_class(plain_class).class;
         self.revoke_source_pins(key);
         let old = self.find_for_put(key, put, now);
         let PutDecision::Store { stale: false } = self.items.check_condition(put, old) else {
             return Ok(None);
         };
-        let bytes = match form {
-            Form::Small(small) if self.accepts_compressed(&plain, plain_class, &small) => {
-                small.bytes
-            }
-            Form::Small(_) => return Ok(None),
-            Form::Blocks(blocks) => blocks,
-        };
+        let bytes = form.bytes();
+        let plain_size = form.plain_size();
         let spec = self.put_spec(key, put, value_size(bytes));
         let reused = old.and_then(|old| self.try_refill(&old, key, &spec, plain_size, bytes, now));
         let handle = match (reused, form) {
             (Some(handle), _) => handle,
-            (None, Form::Small(_)) => return Ok(None),
-            (None, Form::Blocks(_)) => self.build(&spec, key.bytes, bytes, now)?,
+            (None, CompressedValue::Small(_)) => return Ok(None),
+            (None, CompressedValue::Blocks(_)) => self.build(&spec, key.bytes, bytes, now)?,
         };
         item::set_state(self.items.header_mut(handle), State::COMPRESSED, true);
         if reused.is_some() {

@@ -3,9 +3,6 @@
 //! A running cache has a dictionary for each kind of value that it has seen, so a load needs several as well. Each
 //! round samples the stored values, selects those with text that is missing (`gaps.rs`), and trains a dictionary on
 //! them. The load then compresses each value with the best of the active dictionaries.
-//!
-//! Storing the dictionaries in the snapshot would be faster, but would not help dumps, rebalancing or existing
-//! snapshots.
 
 use std::sync::Arc;
 
@@ -32,10 +29,6 @@ const SAMPLE_STEP: SampleLimits = SampleLimits {
 
 /// A kind of value that has just begun to arrive is rare among all values, but common among the recent ones.
 const POPULATIONS: [Population; 2] = [Population::All, Population::Recent];
-
-/// Dictionary slots that a load leaves free. Without a free one, the next change of the values would decompress items
-/// to empty a slot.
-const SPARE_SLOTS: usize = 2;
 
 /// The state of the round in progress.
 #[derive(Debug)]
@@ -90,7 +83,7 @@ impl Store {
 
     /// Activates a dictionary if it saves enough beside the active ones. Returns whether it did.
     fn try_add_dictionary(&self, dictionary: Dictionary, renewal: &mut Renewal, now: Now) -> bool {
-        let Some(number) = self.free_slots().nth(SPARE_SLOTS) else {
+        let Some(number) = self.slot_for_load() else {
             return false;
         };
         let active = self.compression.active();
@@ -99,12 +92,7 @@ impl Store {
             trials.is_some_and(|trials| adds_enough(&dictionary, &active, &trials))
         });
         if is_useful {
-            let dictionary = Arc::new(NumberedDictionary { number, dictionary });
-            if self.compression.current.load().is_none() {
-                self.adopt(dictionary);
-            } else {
-                self.activate(&dictionary);
-            }
+            self.add_for_load(&Arc::new(NumberedDictionary { number, dictionary }));
         }
         is_useful
     }

@@ -13,7 +13,7 @@ use super::{Restore, Restored};
 use crate::api::{HashedKey, PutStatus};
 use crate::bulk_load::{BulkLoad, RoomStep};
 use crate::compress::codec::lz4::Effort;
-use crate::compress::foreign::ForeignBlocks;
+use crate::compress::foreign::CompressedValue;
 use crate::compress::state::Compressed;
 use crate::evict::retry::MayEvict;
 use crate::flash::FlashPlace;
@@ -149,11 +149,10 @@ impl<'r> Loader<'r> {
         if record.form == Form::Plain {
             return Some(Value::Plain(bytes));
         }
-        let Some((mut blocks, rest)) = ForeignBlocks::begin(bytes, record.head.value_size) else {
-            return self.restore.dictionaries.check(bytes).map(Value::Small);
-        };
-        blocks.check(rest)?;
-        blocks.is_complete().then_some(Value::Large(bytes))
+        Some(match self.restore.dictionaries.check(bytes)? {
+            CompressedValue::Small(small) => Value::Small(small),
+            CompressedValue::Blocks(blocks) => Value::Large(blocks),
+        })
     }
 
     fn keeps_small(&self, compressed: &Compressed<'_>) -> bool {
