@@ -107,10 +107,9 @@ impl Values {
     }
 
     /// The share of a sample of these keys that a server has. Their values must be right.
-    fn found_percent(self, server: &Server, numbers: std::ops::Range<usize>) -> usize {
+    fn found_percent(self, mut client: Client, numbers: std::ops::Range<usize>) -> usize {
         let step = (numbers.len() / CHECKED_COUNT).max(1);
         let numbers = numbers.step_by(step);
-        let mut client = server.connect();
         let requests = numbers
             .clone()
             .map(|number| format!("mg item:{number} v u\r\n"));
@@ -188,6 +187,20 @@ fn fill(server: &Server, values: Values) -> usize {
     }
     let saves = larder_stat(&mut client, "compression_saves");
     assert!(saves * 2 >= limit, "compression saves only {saves} bytes");
+    written
+}
+
+/// Like [`fill`], but as a bulk load, which need not wait.
+fn load(mut client: Client, values: Values) -> usize {
+    let batch_size = (client.stat("limit_maxbytes") / 64).min(1 << 20) as usize;
+    let mut written = 0;
+    while client.stat("evictions") * 10 <= written as u64 {
+        client.ask(format!("bulk_load {batch_size}\r\n"), "OK\r\n");
+        assert_eq!(
+            store_batch(&mut client, values, &mut written, batch_size),
+            0
+        );
+    }
     written
 }
 
@@ -304,7 +317,12 @@ fn check_refills(values: Values, megabytes: usize, more_flags: &[&str]) {
             began.elapsed()
         );
         println!("{row}");
-        if kept < wanted || cache.values.found_percent(&target, 0..cache.written) < 80 {
+        if kept < wanted
+            || cache
+                .values
+                .found_percent(target.connect(), 0..cache.written)
+                < 80
+        {
             failures.push(row);
         }
     }
@@ -356,26 +374,79 @@ fn a_full_cache_of_large_values_fits_again() {
     check_all_limits(Values::Large, &[]);
 }
 
-#[test]
-#[ignore = "part of `make soak`: in 4 MiB, the partly filled pages alone are several percent"]
-fn a_full_cache_of_large_values_survives_a_rolling_restart_of_a_pair() {
-    for megabytes in limits() {
+/// Fills the primary of a pair while the standby is down, and then restarts both.
+fn check_pair(values: Values) {
+    // In less memory, the partly filled pages alone are several percent.
+    for megabytes in scaled(vec![16], vec![16], vec![16, 1024]) {
         let mut pair = Pair::start(&[&format!("-m{megabytes}")]);
-        let written = fill(pair.server(Role::Primary), Values::Large);
-        pair.await_current();
-        let items = pair.connect(Role::Primary).stat("curr_items");
-        for role in [Role::Standby, Role::Primary] {
-            pair.stop(role, Signal::TERM);
+        pair.stop(Role::Standby, Signal::KILL);
+        let written = load(pair.connect(Role::Primary), values);
+        for (role, source) in [
+            (Role::Standby, Role::Primary),
+            (Role::Primary, Role::Standby),
+        ] {
+            let items = pair.connect(source).stat("curr_items");
+            if role == Role::Primary {
+                pair.stop(role, Signal::TERM);
+            }
             pair.start_node(role, &[]);
             pair.await_ready(role);
             pair.await_current();
             let kept = pair.connect(role).stat("curr_items");
-            let row = format!("-m{megabytes}, {role:?}: {kept} of {items} items");
+            let row = format!("{values:?}, -m{megabytes}, {role:?}: {kept} of {items} items");
             println!("{row}");
             assert!(kept >= items - items / 100, "{row}\n{}", pair.logs());
         }
-        assert!(Values::Large.found_percent(pair.server(Role::Primary), 0..written) >= 80);
+        assert!(values.found_percent(pair.connect(Role::Primary), 0..written) >= 80);
     }
+}
+
+/// So few keys fit into the dirty set. They travel as changes, and most of them after the scan has ended.
+#[test]
+fn a_full_cache_of_large_values_survives_a_resync_and_a_recovery() {
+    larder_test_support::long_running!();
+    check_pair(Values::Large);
+}
+
+#[test]
+fn a_full_cache_of_html_survives_a_resync_and_a_recovery() {
+    larder_test_support::long_running!();
+    check_pair(Values::Html);
+}
+
+#[test]
+fn a_smaller_standby_keeps_the_items_that_were_used_last() {
+    const AGE_COUNT: usize = 10;
+    larder_test_support::long_running!();
+    let values = Values::Html;
+    let mut pair = Pair::start(&["-m16"]);
+    pair.stop(Role::Standby, Signal::KILL);
+    let written = load(pair.connect(Role::Primary), values);
+    // The keys are read in the opposite order of their writes.
+    let keys_of = |age: usize| written * age / AGE_COUNT..written * (age + 1) / AGE_COUNT;
+    let mut client = pair.connect(Role::Primary);
+    for age in (0..AGE_COUNT).rev() {
+        client.ask("debugtime +600\r\n", "OK\r\n");
+        for numbers in Vec::from_iter(keys_of(age)).chunks(1000) {
+            let reads = numbers
+                .iter()
+                .map(|number| format!("mg item:{number} q\r\n"));
+            client.send(reads.collect::<String>() + "mn\r\n");
+            while client.line() != "MN" {}
+        }
+    }
+    let held = |pair: &Pair, role| {
+        [0, 1, 2, 7, 8, 9].map(|age| values.found_percent(pair.connect(role), keys_of(age)))
+    };
+    let before = held(&pair, Role::Primary);
+    pair.start_node(Role::Standby, &["-m8"]);
+    pair.await_current();
+    pair.stop(Role::Primary, Signal::KILL);
+    let after = held(&pair, Role::Standby);
+    let result = format!("percent by age: {before:?} before, {after:?} after");
+    println!("{result}");
+    assert!((0..3).all(|at| after[at] + 1 >= before[at]), "{result}");
+    assert!(after[3..].iter().all(|percent| *percent <= 20), "{result}");
 }
 
 #[test]
@@ -390,7 +461,7 @@ fn less_memory_keeps_the_newest_items_and_reports_the_others() {
         assert!((30..75).contains(&kept_percent), "{kept} of {written}");
         let newest = cache
             .values
-            .found_percent(target, cache.written / 10 * 9..cache.written);
+            .found_percent(target.connect(), cache.written / 10 * 9..cache.written);
         assert!(newest >= 90, "{newest}% of the newest: {}", target.log());
     };
 
@@ -424,7 +495,12 @@ fn a_load_that_fits_is_not_compressed() {
         cache.replace(&flags).0,
         cache.restart(&flags),
     ] {
-        assert_eq!(cache.values.found_percent(&target, 0..cache.written), 100);
+        assert_eq!(
+            cache
+                .values
+                .found_percent(target.connect(), 0..cache.written),
+            100
+        );
         assert_eq!(larder_stat(&mut target.connect(), "compressed_items"), 0);
     }
 }

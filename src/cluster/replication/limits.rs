@@ -19,8 +19,8 @@ use super::policy::Safeguard;
 /// Bytes that all links together queue of each kind of key: scanned, read, and wanted by the peer.
 const QUEUES_SIZE: usize = 768 << 10;
 
-/// A queue holds the keys for at most this many batches.
-const QUEUED_BATCHES_MAX: usize = 16;
+/// A queue has room for the keys of at least this many batches, if they are short.
+const QUEUED_BATCHES_MIN: usize = 16;
 
 /// A batch is closed once its keys and values reach this many bytes.
 const BATCH_SIZE: usize = 256 << 10;
@@ -85,6 +85,8 @@ pub struct Limits {
     pub floors_size: usize,
     /// Entries per batch. There can be one more, because a touched key may take two.
     pub batch_count: usize,
+    /// Batches that a scan has in flight.
+    pub window_count: usize,
     /// Undelivered flushes per link.
     pub flush_count: usize,
     /// Conflicting writes count as simultaneous if both nodes were in sync this recently. The primary's write wins.
@@ -133,6 +135,7 @@ impl Limits {
             set_memory_min: packed_size(link_dirty_size_min * tombstone_factor),
             floors_size: 1 << 20,
             batch_count: ENTRY_COUNT_MAX - 1,
+            window_count: 16,
             flush_count: 4096,
             simultaneous: Duration::from_millis(50),
             failover_min: Duration::from_millis(200),
@@ -183,7 +186,8 @@ impl Limits {
 
     pub(super) fn queue(&self, peering_count: usize) -> QueueLimit {
         QueueLimit {
-            count: QUEUED_BATCHES_MAX * self.batch_count,
+            // A scan finds the keys of the next window while one is in flight.
+            count: QUEUED_BATCHES_MIN.max(2 * self.window_count) * self.batch_count,
             size: (QUEUES_SIZE / peering_count).max(SHARE_MIN),
         }
     }

@@ -219,6 +219,10 @@ pub enum Safeguard {
     InfersConflicts,
     /// A request that arrives after a newer one is ignored.
     Order,
+    /// A request is ignored unless the earlier ones of its window have been applied.
+    WindowRequests,
+    /// Likewise a reply.
+    WindowReplies,
     /// A replaced host that returns is refused. Otherwise its resync undoes everything that its successor has done.
     Succession,
     /// After a stall, queued client requests run before the peer's changes are applied.

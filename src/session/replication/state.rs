@@ -15,6 +15,9 @@ use crate::cluster::replication::Replication;
 use crate::session::write::prefix_filter::PrefixFilter;
 use crate::store::{BulkLoad, LoadSource, ScanCursor};
 
+/// Background compression keeps up with plain fills while they are at most this fraction of the compressed ones.
+const PLAIN_FILL_SHARE: u64 = 8;
+
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
 pub(crate) type DueFlushes = HashMap<Vec<u8>, i64>;
 
@@ -50,8 +53,11 @@ pub(crate) struct NodeReplication {
     pub(super) held: Mutex<HashMap<(usize, usize), HeldRequest>>,
     /// Fills arrive faster than the maintenance thread compresses, so they are stored as a bulk load.
     pub(super) fills: BulkLoad,
-    /// Bytes of fills that have been stored since [`Self::announce_fills`].
+    /// Bytes of plain fills that have been stored since [`Self::announce_fills`].
     pub(super) fill_size: AtomicU64,
+    /// The same for those that have stayed compressed, and so need no further work.
+    compressed_fill_size: AtomicU64,
+    has_logged_invalid_value: AtomicBool,
     /// The store holds the state for periodic snapshots.
     pub(super) has_periodic_state: AtomicBool,
     /// The snapshot on disk has changes that must not be sent again after a crash.
@@ -76,6 +82,8 @@ impl NodeReplication {
             held: Mutex::default(),
             fills: BulkLoad::new(LoadSource::Transfer),
             fill_size: AtomicU64::new(0),
+            compressed_fill_size: AtomicU64::new(0),
+            has_logged_invalid_value: AtomicBool::new(false),
             has_periodic_state: AtomicBool::new(false),
             needs_snapshot: AtomicBool::new(needs_snapshot),
             memory_limit: AtomicU64::new(u64::MAX),
@@ -88,15 +96,31 @@ impl NodeReplication {
         self.skipped.load(Ordering::Relaxed)
     }
 
+    pub(super) fn count_compressed_fill(&self, size: usize) {
+        self.compressed_fill_size
+            .fetch_add(size as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn report_invalid_value(&self) {
+        if !self.has_logged_invalid_value.swap(true, Ordering::Relaxed) {
+            log::error!(
+                "replication: a peer has sent a damaged value, so its key was deleted; `invalid_peer_values` in `stats \
+                 larder` counts further ones"
+            );
+        }
+    }
+
     /// Announces the next batch of fills to the bulk load, assuming that it is as large as the last one. Returns false
-    /// if no fills have arrived.
+    /// if next to no plain fills have arrived.
     ///
     /// Room is made between batches because the engine holds its locks while it stores a batch.
     pub(super) fn announce_fills(&self) -> bool {
         let size = self.fill_size.swap(0, Ordering::Relaxed);
-        if size > 0 {
-            self.fills.announce(size);
+        let compressed_size = self.compressed_fill_size.swap(0, Ordering::Relaxed);
+        let is_load = size > compressed_size / PLAIN_FILL_SHARE;
+        if is_load {
+            self.fills.announce(size + compressed_size);
         }
-        size > 0
+        is_load
     }
 }

@@ -1,44 +1,47 @@
 //! A queue of keys that wait for a batch.
 
-use std::collections::VecDeque;
-
 use crate::replication::limits::QueueLimit;
-
-/// Bytes that a queued key takes in addition to itself: its slot, and the allocator's header and padding.
-const KEY_OVERHEAD: usize = 48;
 
 #[derive(Debug, Default)]
 pub(super) struct KeyQueue {
-    keys: VecDeque<Vec<u8>>,
-    size: usize,
+    /// Each key follows a byte with its size.
+    bytes: Vec<u8>,
+    len: usize,
 }
 
 impl KeyQueue {
-    pub(super) fn len(&self) -> usize {
-        self.keys.len()
+    pub(super) const fn len(&self) -> usize {
+        self.len
     }
 
-    pub(super) fn has_room(&self, limit: QueueLimit) -> bool {
-        self.keys.len() < limit.count && self.size < limit.size
+    pub(super) const fn has_room(&self, limit: QueueLimit) -> bool {
+        self.len < limit.count && self.bytes.len() < limit.size
     }
 
-    pub(super) fn push(&mut self, key: Vec<u8>) {
-        self.size += key.len() + KEY_OVERHEAD;
-        self.keys.push_back(key);
-    }
-
-    pub(super) fn pop(&mut self) -> Option<Vec<u8>> {
-        let key = self.keys.pop_front()?;
-        self.size -= key.len() + KEY_OVERHEAD;
-        Some(key)
+    pub(super) fn push(&mut self, key: &[u8]) {
+        let size = u8::try_from(key.len()).expect("a link carries only valid keys");
+        self.bytes.push(size);
+        self.bytes.extend_from_slice(key);
+        self.len += 1;
     }
 
     /// Removes up to `count` of the oldest keys.
-    pub(super) fn take(&mut self, count: usize) -> Vec<Vec<u8>> {
-        (0..count).map_while(|_| self.pop()).collect()
+    pub(super) fn remove(&mut self, count: usize) {
+        if count >= self.len {
+            *self = Self::default();
+            return;
+        }
+        let size: usize = self.iter().take(count).map(|key| 1 + key.len()).sum();
+        self.bytes.drain(..size);
+        self.len -= count;
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Vec<u8>> {
-        self.keys.iter()
+    /// From the oldest.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        let mut rest = &self.bytes[..];
+        std::iter::from_fn(move || {
+            let size = *rest.split_off_first()?;
+            rest.split_off(..size.into())
+        })
     }
 }

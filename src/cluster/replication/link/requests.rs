@@ -18,7 +18,7 @@ impl Requests {
     }
 
     /// Returns false if the queue is full, and has dropped the key.
-    pub(super) fn push(&mut self, key: Vec<u8>, limit: QueueLimit) -> bool {
+    pub(super) fn push(&mut self, key: &[u8], limit: QueueLimit) -> bool {
         if !self.keys.has_room(limit) {
             return false;
         }
@@ -36,7 +36,7 @@ impl Requests {
     /// Handles the peer's acknowledgement of the last batch. Returns how many keys that batch had.
     pub(super) fn confirm(&mut self) -> usize {
         let count = std::mem::take(&mut self.offered_count);
-        self.keys.take(count);
+        self.keys.remove(count);
         count
     }
 }

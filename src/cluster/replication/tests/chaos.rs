@@ -32,11 +32,11 @@ impl Chaos {
     pub(super) fn new(seed: u64, omitted: Option<Omission>) -> Self {
         let mut dice = Dice::new(seed);
         let layout = random_layout(&mut dice);
-        Self::with_layout(layout, dice, omitted)
+        Self::with_layout(layout, 1, dice, omitted)
     }
 
     pub(super) fn of_pair(seed: u64) -> Self {
-        Self::with_layout(Rc::new(Layout::pair(8)), Dice::new(seed), None)
+        Self::with_layout(Rc::new(Layout::pair(8)), 1, Dice::new(seed), None)
     }
 
     /// A history in which clients mostly use the primaries and faults are rare, so that overflows end in catch-ups.
@@ -46,7 +46,7 @@ impl Chaos {
             0 => random_layout(&mut dice),
             _ => Rc::new(Layout::pair(8)),
         };
-        let mut chaos = Self::with_layout(layout, dice, omitted);
+        let mut chaos = Self::with_layout(layout, 1, dice, omitted);
         chaos.failover_percent = chaos.dice.pick(&[0, 1, 5]);
         chaos.network_percent = chaos.dice.pick(&[50, 75]);
         chaos.client_percent = chaos.dice.pick(&[96, 100]);
@@ -54,7 +54,29 @@ impl Chaos {
         chaos
     }
 
-    fn with_layout(layout: Rc<Layout>, mut dice: Dice, omitted: Option<Omission>) -> Self {
+    /// A history with enough keys for scans to have several batches in flight.
+    pub(super) fn with_windows(seed: u64, omitted: Option<Omission>) -> Self {
+        let mut dice = Dice::new(seed);
+        let layout = match dice.below(2) {
+            0 => Layout::new(2, 1, 16),
+            _ => Layout::pair(16),
+        };
+        let mut chaos = Self::with_layout(Rc::new(layout), dice.pick(&[2, 3, 6]), dice, omitted);
+        chaos.keys.extend(0..16);
+        chaos.network_percent = 75;
+        for key in 0..16 {
+            let primary = chaos.cluster.layout.ends_of(key).primary;
+            chaos.cluster.set(primary, key);
+        }
+        chaos
+    }
+
+    fn with_layout(
+        layout: Rc<Layout>,
+        window_count: usize,
+        mut dice: Dice,
+        omitted: Option<Omission>,
+    ) -> Self {
         let limits = Limits {
             stripe_count: dice.pick(&[1, 1, 2]),
             tombstone_factor: dice.pick(&[1, 2, 100]),
@@ -62,6 +84,7 @@ impl Chaos {
             simultaneous: Duration::from_millis(dice.pick(&[0, 0, 30])),
             scan_delay: Duration::from_millis(dice.pick(&[0, 20])),
             replica_age: Duration::from_millis(REPLICA_AGE_MS),
+            window_count,
             ..small_limits()
         };
         // Half of the histories concentrate on one link.

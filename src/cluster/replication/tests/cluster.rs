@@ -30,6 +30,7 @@ pub(super) fn small_limits() -> Limits {
         link_dirty_size_min: 2 * ENTRY_OVERHEAD,
         tombstone_factor: 100,
         batch_count: 2,
+        window_count: 1,
         simultaneous: Duration::ZERO,
         // These histories have no load balancer, so clients can change nodes at any time.
         failover_min: Duration::ZERO,

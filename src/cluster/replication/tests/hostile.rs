@@ -80,6 +80,7 @@ fn inject(
         batch: batch.clone(),
         past_flushes: batch.flushes.clone(),
         idle_times: batch.idle_times(),
+        forms: None,
     });
     primary.engine().take_reply(
         &link,

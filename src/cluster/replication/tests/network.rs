@@ -1,5 +1,7 @@
 //! The links of a simulated cluster. Messages are encoded and decoded on their way, and can be lost or arrive late.
 
+use std::collections::VecDeque;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,6 +32,8 @@ pub(super) enum Fate {
 #[derive(Debug, Default)]
 struct Wire {
     stage: Stage,
+    /// The leading exchanges of the window, whose replies are on their way.
+    window: VecDeque<(Request, Reply)>,
     /// When [`Cluster::run`] takes the next step.
     due_at: u64,
     /// A request on which the primary has given up, and that may still arrive.
@@ -165,10 +169,20 @@ impl Cluster {
             }
             Stage::Requested(request) if arrives => {
                 let reply = self.answer(link, &request);
-                Stage::Answered(request, reply)
+                if request.leads() {
+                    self.network.wires[link].window.push_back((request, reply));
+                    Stage::Idle
+                } else {
+                    Stage::Answered(request, reply)
+                }
             }
             Stage::Answered(request, reply) if arrives => {
-                return Some(self.finish(link, &outgoing, &request, Some(reply)));
+                let Some((leading, earlier)) = self.network.wires[link].window.pop_front() else {
+                    return Some(self.finish(link, &outgoing, &request, Some(reply)));
+                };
+                let primary = &self.nodes[self.layout.links[link].primary];
+                (primary.engine()).take_reply(&outgoing, &leading, Ok(earlier), &primary.store);
+                Stage::Answered(request, reply)
             }
             Stage::Requested(request) | Stage::Answered(request, _) => {
                 let pace = self.finish(link, &outgoing, &request, None);
@@ -177,6 +191,25 @@ impl Cluster {
             }
         };
         None
+    }
+
+    /// The leading request that is on its way has no effect on the primary, and perhaps none on the replica node.
+    pub(super) fn skip_leading_message(&mut self, link: usize, is_answered: bool) {
+        let Stage::Requested(request) = std::mem::take(&mut self.network.wires[link].stage) else {
+            panic!("no request is on its way");
+        };
+        if is_answered {
+            self.answer(link, &request);
+            return;
+        }
+        // Its reply must not reveal the gap, or the primary would make up for the replica node.
+        let reply = Reply::Batch {
+            batch: Batch::default(),
+            past_flushes: Vec::new(),
+            idle_times: None,
+            forms: None,
+        };
+        self.network.wires[link].window.push_back((request, reply));
     }
 
     /// Hands a request to the replica node.
@@ -216,6 +249,7 @@ impl Cluster {
         reply: Option<Reply>,
     ) -> Pace {
         let ends = self.layout.links[link];
+        self.network.wires[link].window.clear();
         let is_lost = reply.is_none();
         self.log(format_args!("  link {link}: ends, timed out: {is_lost}"));
         let is_applied = matches!(reply, Some(Reply::Batch { .. }));
@@ -304,6 +338,7 @@ impl Cluster {
         let wire = &mut self.network.wires[link];
         wire.is_quiet = false;
         if node == self.layout.links[link].primary {
+            wire.window.clear();
             if let Stage::Requested(request) = std::mem::take(&mut wire.stage) {
                 wire.abandoned = Some(request);
             }

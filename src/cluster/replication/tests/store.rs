@@ -3,15 +3,22 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::{Cause, DelayedFlush, ItemFilter, Items, Mark, ScanStep, Serials, Stamp, Value};
+use super::super::{
+    Cause, DelayedFlush, Dictionary, Form, ItemFilter, Items, Mark, ScanStep, Serials, Stamp, Value,
+};
 use crate::Node;
 
 /// The Unix time at which every simulation starts, in milliseconds.
 pub(super) const START_UNIX_MS: u64 = 1_800_000_000_000;
+
+/// Values are stored plain, compressed alone, or with one of more dictionaries than a link can carry.
+const TEXT_COUNT: u64 = 19;
+const NO_DICTIONARY: u8 = 1;
 
 /// Identifies the client write that created a value. It is also the data of the value.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -55,6 +62,10 @@ pub(super) struct MapStore {
     /// Bytes that are appended to each value that is read.
     pub(super) padding: Cell<usize>,
     pub(super) ended_rebalance_count: Cell<usize>,
+    /// By their text, which is one byte.
+    pub(super) dictionaries: RefCell<BTreeMap<u8, Dictionary>>,
+    /// The writes of compressed values.
+    pub(super) compressed_count: Cell<usize>,
 }
 
 impl MapStore {
@@ -118,6 +129,7 @@ pub(super) fn value_of(version: Version) -> Value {
         ttl_s: None,
         binary_key: false,
         idle_s: 0,
+        form: Form::Plain,
     }
 }
 
@@ -141,10 +153,51 @@ impl Items for MapStore {
         Some(value)
     }
 
+    /// A compressed value ends with the text of its dictionary, or with [`NO_DICTIONARY`].
+    fn read_stored(&self, key: &[u8]) -> Option<(Value, usize)> {
+        let mut value = self.read(key)?;
+        let plain_size = value.data.len();
+        let Version { key, time } = self.get(key)?.version;
+        let text = u8::try_from((time + key as u64) % TEXT_COUNT).unwrap();
+        if text != 0 {
+            value.data.push(text);
+            let dictionary = (text != NO_DICTIONARY).then(|| self.adopt_dictionary(&[text]));
+            value.form = Form::Compressed(dictionary);
+        }
+        Some((value, plain_size))
+    }
+
+    fn decompress(&self, data: &[u8], dictionary: Option<&Dictionary>) -> Option<Vec<u8>> {
+        let text = dictionary.map_or(vec![NO_DICTIONARY], |it| self.dictionary_text(it));
+        data.strip_suffix(&text[..]).map(<[u8]>::to_vec)
+    }
+
+    fn dictionary_text(&self, dictionary: &Dictionary) -> Vec<u8> {
+        vec![*dictionary.0.downcast_ref().unwrap()]
+    }
+
+    fn adopt_dictionary(&self, text: &[u8]) -> Dictionary {
+        let text = text.first().copied().unwrap_or(0);
+        let mut dictionaries = self.dictionaries.borrow_mut();
+        let new = || Dictionary(Arc::new(text));
+        dictionaries.entry(text).or_insert_with(new).clone()
+    }
+
     fn write(&self, key: &[u8], value: &Value, mark: Mark, cause: Cause) {
         self.fill_count
             .update(|it| it + usize::from(cause == Cause::Fill));
-        let version = postcard::from_bytes(&value.data).unwrap_or_default();
+        let data = match &value.form {
+            Form::Plain => value.data.clone(),
+            Form::Compressed(dictionary) => {
+                self.compressed_count.update(|it| it + 1);
+                (self.decompress(&value.data, dictionary.as_ref())).unwrap_or_default()
+            }
+        };
+        // A value that has lost its form or its dictionary becomes one that no client has written.
+        let version = match postcard::take_from_bytes(&data) {
+            Ok((version, padding)) if padding.iter().all(|byte| *byte == 0) => version,
+            _ => Version::default(),
+        };
         self.put(key, version, value.ttl_s, mark);
     }
 

@@ -4,6 +4,7 @@ mod changes;
 mod command;
 mod held;
 mod saved_state;
+mod stored_forms;
 
 use std::time::Duration;
 

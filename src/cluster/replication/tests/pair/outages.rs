@@ -27,6 +27,7 @@ pub(super) fn pair_limits(write_count: usize) -> Limits {
         link_dirty_size_min: write_count * ENTRY_OVERHEAD,
         tombstone_factor: 100,
         batch_count: 4,
+        window_count: 1,
         replica_age: Duration::from_secs(2),
         ..Limits::for_memory(0)
     }
@@ -50,6 +51,16 @@ impl Outages {
             ..pair_limits(12)
         };
         Self::with_limits(limits, Dice::new(seed))
+    }
+
+    /// A history in which scans have several batches in flight.
+    pub(in super::super) fn with_windows(seed: u64) -> Self {
+        let mut dice = Dice::new(seed);
+        let limits = Limits {
+            window_count: dice.pick(&[2, 4]),
+            ..pair_limits(dice.pick(&[12, 100]))
+        };
+        Self::with_limits(limits, dice)
     }
 
     /// A history in which the standby gets a request while its link is down.

@@ -1,0 +1,117 @@
+//! While a scan runs, compressed values travel as they are stored, with the dictionaries that they need.
+//!
+//! Each direction of a link has a list of dictionaries, to which a batch can add. A value names its position there.
+//!
+//! **Invariant:** the sender's list is a prefix of the receiver's. The sender therefore empties its list unless the
+//! previous batch has been acknowledged, or must be applied before the next one (`window.rs`).
+
+use super::Context;
+use crate::replication::items::{Dictionary, Form, Value};
+use crate::replication::message::{Batch, Forms, Text};
+
+/// The dictionaries that a node holds for all of its peers, in each role. A store has no room for more.
+const DICTIONARY_COUNT_MAX: usize = 16;
+
+/// A compressed value counts at least this fraction of its plain size toward its batch, because the peer may have to
+/// decompress all of them at once.
+const PLAIN_SHARE: usize = 8;
+
+const PLAIN: u8 = 0;
+const COMPRESSED_ALONE: u8 = 1;
+const FIRST_DICTIONARY: u8 = 2;
+
+/// The list of one end of a link.
+#[derive(Debug, Default)]
+pub(super) struct Dictionaries(Vec<Dictionary>);
+
+/// Reads the values of one batch.
+#[derive(Debug)]
+pub(super) struct FormWriter {
+    dictionaries: Dictionaries,
+    texts: Vec<Text>,
+}
+
+fn count_max<C: Clone + Default + Eq>(cx: &Context<'_, C>) -> usize {
+    DICTIONARY_COUNT_MAX / cx.routing.peering_count()
+}
+
+impl FormWriter {
+    /// `dictionaries` are those that the peer has.
+    pub(super) const fn new(dictionaries: Dictionaries) -> Self {
+        Self {
+            dictionaries,
+            texts: Vec::new(),
+        }
+    }
+
+    /// Also returns what the value counts toward its batch besides its data.
+    pub(super) fn read<C: Clone + Default + Eq>(
+        &mut self,
+        key: &[u8],
+        cx: &Context<'_, C>,
+    ) -> Option<(Value, usize)> {
+        let (value, plain_size) = cx.items.read_stored(key)?;
+        let mut extra_size = (plain_size / PLAIN_SHARE).saturating_sub(value.data.len());
+        let known = &mut self.dictionaries.0;
+        if let Form::Compressed(Some(dictionary)) = &value.form
+            && !known.contains(dictionary)
+        {
+            if known.len() >= count_max(cx) {
+                return Some((cx.items.read(key)?, 0));
+            }
+            let text = cx.items.dictionary_text(dictionary);
+            extra_size += text.len();
+            self.texts.push(Text(text));
+            known.push(dictionary.clone());
+        }
+        Some((value, extra_size))
+    }
+
+    /// Returns what must travel with the batch, and the list that the peer has afterward.
+    pub(super) fn finish(self, batch: &Batch) -> (Forms, Dictionaries) {
+        let known = &self.dictionaries.0;
+        let code = |value: &Value| match &value.form {
+            Form::Plain => PLAIN,
+            Form::Compressed(None) => COMPRESSED_ALONE,
+            Form::Compressed(Some(dictionary)) => (FIRST_DICTIONARY..)
+                .zip(known)
+                .find_map(|(code, it)| (it == dictionary).then_some(code))
+                .expect("reading the value has added it"),
+        };
+        let forms = Forms {
+            kept_count: known.len() - self.texts.len(),
+            codes: batch.values().map(code).collect(),
+            texts: self.texts,
+        };
+        (forms, self.dictionaries)
+    }
+}
+
+impl Dictionaries {
+    pub(super) const NONE: Self = Self(Vec::new());
+
+    /// Gives the values of a batch their forms. Must be called for each batch that is applied, and for no other.
+    pub(super) fn receive<C: Clone + Default + Eq>(
+        &mut self,
+        forms: Option<Forms>,
+        batch: &mut Batch,
+        cx: &Context<'_, C>,
+    ) {
+        let forms = forms.unwrap_or_default();
+        self.0.truncate(forms.kept_count);
+        // A wrong dictionary would yield text of other values, whereas a missing one makes the value invalid.
+        if self.0.len() == forms.kept_count {
+            let room = count_max(cx).saturating_sub(self.0.len());
+            let texts = forms.texts.iter().take(room);
+            self.0
+                .extend(texts.map(|Text(text)| cx.items.adopt_dictionary(text)));
+        }
+        for (value, code) in batch.values_mut().zip(forms.codes) {
+            if code != PLAIN {
+                let position = code.checked_sub(FIRST_DICTIONARY);
+                let dictionary = position.and_then(|at| self.0.get(usize::from(at)));
+                value.form = Form::Compressed(dictionary.cloned());
+            }
+        }
+    }
+}
