@@ -9,7 +9,8 @@ use super::Context;
 use crate::replication::items::{Dictionary, Form, Value};
 use crate::replication::message::{Batch, Forms, Text};
 
-/// The dictionaries that a node holds for all of its peers, in each role. A store has no room for more.
+/// The longest list. A store has no room for more dictionaries, so the links of a sender share this number. The
+/// receiver cannot check that share, because the two may have different numbers of rules.
 const DICTIONARY_COUNT_MAX: usize = 16;
 
 /// A compressed value counts at least this fraction of its plain size toward its batch, because the peer may have to
@@ -29,10 +30,6 @@ pub(super) struct Dictionaries(Vec<Dictionary>);
 pub(super) struct FormWriter {
     dictionaries: Dictionaries,
     texts: Vec<Text>,
-}
-
-fn count_max<C: Clone + Default + Eq>(cx: &Context<'_, C>) -> usize {
-    DICTIONARY_COUNT_MAX / cx.routing.peering_count()
 }
 
 impl FormWriter {
@@ -56,7 +53,7 @@ impl FormWriter {
         if let Form::Compressed(Some(dictionary)) = &value.form
             && !known.contains(dictionary)
         {
-            if known.len() >= count_max(cx) {
+            if known.len() >= DICTIONARY_COUNT_MAX / cx.routing.peering_count() {
                 return Some((cx.items.read(key)?, 0));
             }
             let text = cx.items.dictionary_text(dictionary);
@@ -101,7 +98,7 @@ impl Dictionaries {
         self.0.truncate(forms.kept_count);
         // A wrong dictionary would yield text of other values, whereas a missing one makes the value invalid.
         if self.0.len() == forms.kept_count {
-            let room = count_max(cx).saturating_sub(self.0.len());
+            let room = DICTIONARY_COUNT_MAX - self.0.len();
             let texts = forms.texts.iter().take(room);
             self.0
                 .extend(texts.map(|Text(text)| cx.items.adopt_dictionary(text)));

@@ -14,14 +14,19 @@ use std::time::Duration;
 
 use crate::replication::message::Position;
 
-/// Requests lead only for this long after the last window was closed. On a slow link, they would hold up the changes.
-const LEAD_TIME_MAX: Duration = Duration::from_millis(100);
+/// A window should take no longer than this, because changes wait for its end. A slow link thus has smaller ones.
+const DURATION_MAX: Duration = Duration::from_millis(30);
 
 /// The primary's record of the window of a session.
 #[derive(Debug, Default)]
 pub(super) struct Window {
-    /// The leading requests so far. Zero if the next request begins a window.
-    leading_count: usize,
+    began_at: Duration,
+    /// The requests so far.
+    request_count: usize,
+    /// The next request follows a leading one.
+    is_open: bool,
+    /// How many batches would have taken [`DURATION_MAX`] in the last window.
+    timely_count: usize,
     /// The last leading request whose reply has been applied.
     applied_number: u64,
     /// One of the leading exchanges had entries.
@@ -29,25 +34,24 @@ pub(super) struct Window {
 }
 
 impl Window {
-    /// Places the next request. `since_closed` is the time since the last closing request was built.
+    /// Places the next request.
     pub(super) fn advance(
         &mut self,
         wants_to_lead: bool,
-        since_closed: Duration,
-        batch_count_max: usize,
+        count_max: usize,
+        now: Duration,
     ) -> Position {
-        let position = Position {
-            follows: self.leading_count > 0,
-            leads: wants_to_lead
-                && self.leading_count + 1 < batch_count_max
-                && since_closed < LEAD_TIME_MAX,
-        };
-        self.leading_count = if position.leads {
-            self.leading_count + 1
-        } else {
-            0
-        };
-        position
+        let follows = self.is_open;
+        if !follows {
+            self.began_at = now;
+            self.request_count = 0;
+        }
+        self.request_count += 1;
+        self.is_open = wants_to_lead && self.request_count < count_max.min(self.timely_count);
+        Position {
+            follows,
+            leads: self.is_open,
+        }
     }
 
     /// Whether all replies that precede this one in its window have been applied.
@@ -62,12 +66,36 @@ impl Window {
     }
 
     /// Must be called when the closing reply is applied. Returns whether the leading exchanges had entries.
-    pub(super) fn close(&mut self) -> bool {
+    pub(super) fn close(&mut self, now: Duration) -> bool {
+        let took_us = now.saturating_sub(self.began_at).as_micros().max(1);
+        let timely_count = self.request_count as u128 * DURATION_MAX.as_micros() / took_us;
+        self.timely_count = timely_count.try_into().unwrap_or(usize::MAX);
         std::mem::take(&mut self.has_payload)
     }
 
     /// Makes the next request begin a window. Must be called when a request has failed.
     pub(super) const fn abandon(&mut self) {
-        self.leading_count = 0;
+        self.is_open = false;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_window_shrinks_on_a_slow_link_and_grows_again() {
+        let mut window = Window::default();
+        let mut now = Duration::ZERO;
+        let sizes = [1, 1, 10, 10, 100, 100, 1, 1].map(|batch_ms| {
+            let mut size = 1;
+            while window.advance(true, 16, now).leads {
+                size += 1;
+            }
+            now += size * Duration::from_millis(batch_ms);
+            window.close(now);
+            size
+        });
+        assert_eq!(sizes, [1, 16, 16, 3, 3, 1, 1, 16]);
     }
 }

@@ -1,8 +1,11 @@
 //! Scans that have several batches in flight, and values that travel compressed.
 
+use std::rc::Rc;
+
 use super::super::message::Position;
 use super::super::{Form, Limits, Reply, Safeguard};
 use super::cluster::{Cluster, Exit, small_limits};
+use super::layout::Layout;
 use super::network::{Fate, transmit};
 use super::node::{Omission, Origin};
 use super::store::StoredItem;
@@ -13,14 +16,18 @@ const KEY_COUNT: usize = 40;
 const PRIMARY: usize = 0;
 const REPLICA: usize = 1;
 
-/// Node `source` has all items, and the other one has just started without any.
-fn before_transfer(source: usize, window_count: usize, omitted: Option<Safeguard>) -> Cluster {
-    let limits = Limits {
+fn limits(window_count: usize) -> Limits {
+    Limits {
         window_count,
         link_dirty_size_min: 1 << 20,
         ..small_limits()
-    };
-    let mut cluster = Cluster::linked(2, KEY_COUNT, limits, omitted.map(Omission::Engine));
+    }
+}
+
+/// Node `source` has all items, and the other one has just started without any.
+fn before_transfer(source: usize, window_count: usize, omitted: Option<Safeguard>) -> Cluster {
+    let omitted = omitted.map(Omission::Engine);
+    let mut cluster = Cluster::linked(2, KEY_COUNT, limits(window_count), omitted);
     for key in 0..KEY_COUNT {
         cluster.set(PRIMARY, key);
     }
@@ -99,6 +106,30 @@ fn a_window_with_a_gap_is_sent_again() {
         assert_eq!(items_after_gap(source, None), KEY_COUNT);
         assert!(items_after_gap(source, Some(safeguard)) < KEY_COUNT);
     }
+}
+
+/// A node with fewer rules has fewer links, and so more dictionaries on each.
+#[test]
+fn a_node_that_restarts_with_another_rule_recovers_its_compressed_items() {
+    let layout = Rc::new(Layout::new(2, 2, KEY_COUNT));
+    let mut cluster = Cluster::new(layout, limits(8), None);
+    let restart = |cluster: &mut Cluster, node, rules: &[usize]| {
+        cluster.stop(node, Exit::Crash);
+        cluster.start_with(node, Origin::Empty, rules.to_vec(), true);
+        for _ in 0..200 {
+            cluster.round();
+        }
+    };
+    restart(&mut cluster, REPLICA, &[0]);
+    restart(&mut cluster, PRIMARY, &[0]);
+    for key in 0..KEY_COUNT {
+        cluster.set(PRIMARY, key);
+    }
+    cluster.run(1000);
+    restart(&mut cluster, PRIMARY, &[0, 1]);
+    assert_eq!(item_count(&cluster, PRIMARY), KEY_COUNT);
+    assert!(cluster.nodes[PRIMARY].store.dictionaries.borrow().len() > 8);
+    assert_eq!(cluster.verdict(), Ok(()));
 }
 
 #[test]
