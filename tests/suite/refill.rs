@@ -190,16 +190,17 @@ fn fill(server: &Server, values: Values) -> usize {
     written
 }
 
+fn load_batch(client: &mut Client, values: Values, next: &mut usize, size: usize) {
+    client.ask(format!("bulk_load {size}\r\n"), "OK\r\n");
+    assert_eq!(store_batch(client, values, next, size), 0);
+}
+
 /// Like [`fill`], but as a bulk load, which need not wait.
 fn load(mut client: Client, values: Values) -> usize {
     let batch_size = (client.stat("limit_maxbytes") / 64).min(1 << 20) as usize;
     let mut written = 0;
     while client.stat("evictions") * 10 <= written as u64 {
-        client.ask(format!("bulk_load {batch_size}\r\n"), "OK\r\n");
-        assert_eq!(
-            store_batch(&mut client, values, &mut written, batch_size),
-            0
-        );
+        load_batch(&mut client, values, &mut written, batch_size);
     }
     written
 }
@@ -414,39 +415,34 @@ fn a_full_cache_of_html_survives_a_resync_and_a_recovery() {
     check_pair(Values::Html);
 }
 
+/// The oldest keys arrive twice: from the dirty set, and from the scan.
 #[test]
 fn a_smaller_standby_keeps_the_items_that_were_used_last() {
     const AGE_COUNT: usize = 10;
     larder_test_support::long_running!();
-    let values = Values::Html;
-    let mut pair = Pair::start(&["-m16"]);
+    // Among old items of different sizes, the larger ones would go first.
+    let values = Values::Json;
+    let mut pair = Pair::start(&["-m12"]);
     pair.stop(Role::Standby, Signal::KILL);
-    let written = load(pair.connect(Role::Primary), values);
-    // The keys are read in the opposite order of their writes.
-    let keys_of = |age: usize| written * age / AGE_COUNT..written * (age + 1) / AGE_COUNT;
     let mut client = pair.connect(Role::Primary);
-    for age in (0..AGE_COUNT).rev() {
+    let mut written = 0;
+    let ages = [(); AGE_COUNT].map(|()| {
         client.ask("debugtime +600\r\n", "OK\r\n");
-        for numbers in Vec::from_iter(keys_of(age)).chunks(1000) {
-            let reads = numbers
-                .iter()
-                .map(|number| format!("mg item:{number} q\r\n"));
-            client.send(reads.collect::<String>() + "mn\r\n");
-            while client.line() != "MN" {}
+        let first = written;
+        for _ in 0..24 {
+            load_batch(&mut client, values, &mut written, 128 << 10);
         }
-    }
-    let held = |pair: &Pair, role| {
-        [0, 1, 2, 7, 8, 9].map(|age| values.found_percent(pair.connect(role), keys_of(age)))
-    };
-    let before = held(&pair, Role::Primary);
-    pair.start_node(Role::Standby, &["-m8"]);
+        first..written
+    });
+    assert_eq!(client.stat("evictions"), 0);
+    pair.start_node(Role::Standby, &["-m4"]);
     pair.await_current();
     pair.stop(Role::Primary, Signal::KILL);
-    let after = held(&pair, Role::Standby);
-    let result = format!("percent by age: {before:?} before, {after:?} after");
-    println!("{result}");
-    assert!((0..3).all(|at| after[at] + 1 >= before[at]), "{result}");
-    assert!(after[3..].iter().all(|percent| *percent <= 20), "{result}");
+    let kept = ages.map(|numbers| values.found_percent(pair.connect(Role::Standby), numbers));
+    println!("percent kept, from the oldest: {kept:?}");
+    // About half of the items fit. The last arrivals stay whatever their age, until further items displace them.
+    assert!(kept[..3].iter().sum::<usize>() <= 3 * 25, "{kept:?}");
+    assert!(kept[8..].iter().all(|percent| *percent >= 99), "{kept:?}");
 }
 
 #[test]

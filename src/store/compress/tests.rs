@@ -2,6 +2,7 @@
 
 use larder_base::time::{Expiry, Now};
 
+use super::codec::lz4::Effort;
 use super::state::{DICTIONARY_COUNT, compressed_size};
 use crate::item::{Queue, State};
 use crate::slot::Exempt;
@@ -216,7 +217,8 @@ fn a_value_that_would_need_several_chunks_even_when_compressed_is_stored_plain()
     let chunk_size = classes.chunk_class(chains).chunk_size;
     for size in chunk_size - 140..chunk_size + 260 {
         let stored = [noise(&store, size, size), vec![b' '; 700]].concat();
-        store.put_compressed(&store.key(b"key"), &SET, &stored, NOW);
+        let effort = Some(Effort::Thorough);
+        store.compress_and_put(&store.key(b"key"), &SET, &stored, effort, NOW, |_, _| ());
         // This fetch grows the item header by two fields: an expiry time and a CAS value.
         store.fetch(&store.key(b"key"), NOW, &touch, |_| ());
         assert!(value(&store, b"key", NOW) == Ok(stored), "{size}");

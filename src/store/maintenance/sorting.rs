@@ -18,7 +18,7 @@ use larder_base::time::Now;
 use larder_base::uptime::Uptime;
 
 use crate::item::tick::{StoredTick, Tick};
-use crate::item::{Flag, ItemHeader, Queue, State};
+use crate::item::{self, Flag, ItemHeader, Queue, State};
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::{ByChunkClass, ChunkClassId};
 use crate::policy::{EVICTION_ORDER, Keeps};
@@ -157,6 +157,8 @@ impl Shard {
         if idle_s < IDLE_MIN_S {
             return;
         }
+        // Overwriting an item marks it as active, which would let it outlast newer ones.
+        item::set_flag(self.items.header_mut(handle), Flag::ACTIVE, false);
         let header = self.items.header(handle);
         let size = self.items.memory_size(handle, &header);
         self.sorting.arrived_size += u64::from(size);
