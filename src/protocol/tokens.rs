@@ -112,6 +112,14 @@ impl<'a> ShortLine<'a> {
         key::is_size(size).then(|| &self.bytes[..size])
     }
 
+    /// The next word, if it has the size of a key.
+    #[inline(always)]
+    pub fn next_key(&mut self) -> Option<&'a [u8]> {
+        let key = Self::new(self.bytes.get(self.at..)?.strip_prefix(b" ")?).key()?;
+        self.at += 1 + key.len();
+        Some(key)
+    }
+
     /// The next word, if it is a number of up to nine digits.
     #[inline(always)]
     pub fn number(&mut self) -> Option<u32> {

@@ -234,6 +234,16 @@ fn the_first_request_is_decoded_as_its_line() {
         "get a b\r\n",
         "gets k\r\n",
         "set k 1 2 3\r\n",
+        "touch k 0\r\n",
+        "touch k 999999999\r\n",
+        "touch k 1900000000\r\n",
+        "touch k -1\r\n",
+        "touch k 5 noreply\r\n",
+        "gat 5 k\r\n",
+        "gat 999999999 k\r\n",
+        "gat 5  k\r\n",
+        "gat 5 a b\r\n",
+        "gats 5 k\r\n",
         "mg k v\r\n",
         "version\r\n",
     ] {
@@ -246,7 +256,9 @@ fn the_first_request_is_decoded_as_its_line() {
         }
     }
     for (size, is_key) in [(250, true), (251, false)] {
-        let line = format!("get {}\r\n", "k".repeat(size));
-        assert_eq!(first(line.as_bytes(), NOW).is_ok(), is_key, "{size}");
+        for line in ["get KEY\r\n", "gat 5 KEY\r\n", "touch KEY 5\r\n"] {
+            let line = line.replace("KEY", &"k".repeat(size));
+            assert_eq!(first(line.as_bytes(), NOW).is_ok(), is_key, "{line:?}");
+        }
     }
 }

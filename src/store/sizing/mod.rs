@@ -124,12 +124,16 @@ impl Shard {
         self.sampling.record_without_item(key.hash, kind);
     }
 
-    /// Records a read of a sampled key whose item the caller has found.
+    /// Records a read or touch of a sampled key whose item the caller has found.
     #[cold]
     #[inline(never)]
-    pub(super) fn record_sampled_hit(&mut self, hash: KeyHash, handle: ItemHandle) {
+    pub(super) fn record_sampled_hit<const TOUCHES: bool>(
+        &mut self,
+        hash: KeyHash,
+        handle: ItemHandle,
+    ) {
         if self.sampling.has_room() {
-            self.record_item_access(hash, handle, AccessKind::Read);
+            self.record_item_access(hash, handle, AccessKind::of_fetch(TOUCHES));
         }
     }
 

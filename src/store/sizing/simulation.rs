@@ -110,6 +110,12 @@ pub(crate) enum AccessKind {
     FlushAll,
 }
 
+impl AccessKind {
+    pub(crate) const fn of_fetch(touches: bool) -> Self {
+        if touches { Self::Touch } else { Self::Read }
+    }
+}
+
 /// The estimate for one cache size.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct SizeEstimate {
