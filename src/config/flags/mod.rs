@@ -256,10 +256,14 @@ impl Setting {
             .map_or_else(|| (self.show)(&Config::default()), str::to_owned)
     }
 
-    /// Returns the value for `key` in `stats settings`, or `None` if the key belongs to another setting.
-    pub fn stat_value(&self, key: &str, config: &Config) -> Option<String> {
-        let stat = self.stat.or_else(|| stat(self.extended?));
-        let stat = stat.filter(|stat| stat.key == key)?;
+    /// The setting's line in `stats settings`, if it has one.
+    pub(super) fn stat_line(&self) -> Option<Stat> {
+        self.stat.or_else(|| stat(self.extended?))
+    }
+
+    /// The value of that line.
+    pub(super) fn stat_value(&self, config: &Config) -> Option<String> {
+        let stat = self.stat_line()?;
         let text = stat.value.unwrap_or(self.show)(config);
         Some(if text.is_empty() {
             stat.absent.to_owned()

@@ -85,11 +85,10 @@ pub(crate) fn cluster(session: &mut Session, ctx: &RequestContext<'_>, format: R
 /// `stats items` and `stats slabs`, a few shards at a time.
 pub(crate) fn slabs(
     session: &mut Session,
-    ctx: &RequestContext<'_>,
+    mut walk: ClassStatsWalk,
     format: ReplyFormat,
     write: fn(&SlabsReport, &mut StatsWriter<'_>),
 ) {
-    let mut walk = ctx.store().begin_class_stats();
     start_report(session, format, move |ctx| {
         let Some(stats) = sum_some_shards(ctx, &mut walk) else {
             return Progress::More;

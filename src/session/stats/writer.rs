@@ -36,6 +36,16 @@ impl StatValue<'_> {
     pub(crate) fn tenths(number: f64) -> Self {
         Self::Tenths((number * 10.0).round() as u64)
     }
+
+    /// Appends the form that `Display` gives. Reports have thousands of counts, for which `write!` is too slow.
+    fn push_to(self, out: &mut String) {
+        match self {
+            Self::Count(number) => out.push_str(itoa::Buffer::new().format(number)),
+            Self::Text(text) => out.push_str(text),
+            // Writing to a string cannot fail.
+            other => _ = write!(out, "{other}"),
+        }
+    }
 }
 
 impl fmt::Display for StatValue<'_> {
@@ -182,14 +192,18 @@ fn lines(write: impl FnOnce(&mut StatsWriter<'_>), mut receive: impl FnMut(&str,
     write(&mut StatsWriter::new(&mut |row, name, stat| {
         line.clear();
         value.clear();
-        // Writing to a string cannot fail.
-        let _ = match row {
-            None => write!(line, "{name}"),
-            Some(StatsRow { list: "", id }) => write!(line, "{id}:{name}"),
-            Some(StatsRow { list, id }) if name.is_empty() => write!(line, "{list}:{id}"),
-            Some(StatsRow { list, id }) => write!(line, "{list}:{id}:{name}"),
-        };
-        let _ = write!(value, "{stat}");
+        if let Some(StatsRow { list, id }) = row {
+            if !list.is_empty() {
+                line.push_str(list);
+                line.push(':');
+            }
+            id.push_to(&mut line);
+            if list.is_empty() || !name.is_empty() {
+                line.push(':');
+            }
+        }
+        line.push_str(name);
+        stat.push_to(&mut value);
         receive(&line, &value);
     }));
 }
