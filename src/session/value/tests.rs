@@ -94,6 +94,22 @@ fn the_end_of_a_multiget_is_sent_with_a_value_that_fills_the_output() {
 }
 
 #[test]
+fn a_no_op_is_sent_with_the_value_before_it() {
+    let server = TestServer::new(Config::default());
+    let binary = [packet(0x09, b"", b"k", b""), packet(0x0a, b"", b"", b"")].concat();
+    for size in [LARGE, 700_000] {
+        let value = set(&mut server.client(1), "k", size);
+        let text = whole_writes(&server, b"get k\r\nmn\r\n");
+        assert!(
+            text == [format!("{value}END\r\nMN\r\n").as_bytes()],
+            "{size}"
+        );
+        let packets = whole_writes(&server, &binary);
+        assert_eq!((packets.len(), replies(&packets[0]).len()), (1, 2));
+    }
+}
+
+#[test]
 fn clients_that_do_not_read_share_the_bound_on_further_pins() {
     let server = TestServer::new(Config::default());
     set(&mut server.client(1), "k", LARGE);
