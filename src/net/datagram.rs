@@ -61,8 +61,9 @@ impl ReceiveQueue {
         if self.buffer.is_empty() {
             self.buffer = vec![0; RECEIVE_COUNT_MAX * RECEIVE_SIZE_MAX];
         }
-        let rooms = self.buffer.chunks_mut(RECEIVE_SIZE_MAX);
-        let mut rooms: Vec<_> = rooms.map(|room| [IoSliceMut::new(room)]).collect();
+        let mut rooms = self.buffer.chunks_mut(RECEIVE_SIZE_MAX);
+        let mut rooms: [_; RECEIVE_COUNT_MAX] =
+            std::array::from_fn(|_| [IoSliceMut::new(rooms.next().unwrap_or_default())]);
         // The headers contain raw pointers, so a queue that kept them could not be sent to its thread.
         let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(RECEIVE_COUNT_MAX, None);
         let flags = MsgFlags::MSG_DONTWAIT;

@@ -9,6 +9,9 @@ use crate::protocol::binary::{self, ReplyHeader, Status};
 use crate::protocol::text::reply;
 use crate::stats::failures::FailureKind;
 
+/// Most replies fit a buffer of this size, which is also the largest that the allocator keeps ready for each thread.
+const MESSAGE_SIZE_USUAL: usize = 1 << 10;
+
 impl Session {
     /// Answers the requests in one datagram, calling `send` for each reply message.
     pub fn datagram(&mut self, context: &Context<'_>, request: &[u8], send: &mut dyn FnMut(&[u8])) {
@@ -20,7 +23,7 @@ impl Session {
         let dialect = self.dialect;
         // The most recent message is held back, because the next step may append `END` or another piece to it.
         let mut last_message: Vec<u8> = Vec::new();
-        let mut message = Vec::new();
+        let mut message = Vec::with_capacity(MESSAGE_SIZE_USUAL);
         let mut consumed = 0;
         let mut replied_size = 0;
         loop {
