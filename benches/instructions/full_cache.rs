@@ -7,7 +7,7 @@ use std::io;
 use std::sync::LazyLock;
 
 use larder::client::loadgen::random::{Random, Zipf};
-use larder::store::{Fetch, Fetched, Hit, Lookup, Put, PutStatus, Store, StoreConfig};
+use larder::store::{Fetch, Fetched, Hit, Lookup, Put, PutMode, PutStatus, Store, StoreConfig};
 use larder::time::{Expiry, FIRST_UPTIME_S, Now};
 
 use crate::mix_values::{fragment, html_page, row};
@@ -29,6 +29,7 @@ pub(crate) struct Workload {
     key_count: u64,
     zipf_exponent: f64,
     write_share: f64,
+    write_mode: PutMode,
     value: fn(usize) -> &'static [u8],
     ttl_s: fn(u64) -> u64,
     is_compressible: bool,
@@ -39,6 +40,7 @@ const COMPRESSIBLE: Workload = Workload {
     key_count: 600_000,
     zipf_exponent: 0.9,
     write_share: 0.0,
+    write_mode: PutMode::Set,
     value: small_text,
     ttl_s: |_| 0,
     is_compressible: true,
@@ -81,6 +83,12 @@ pub(crate) const WORKLOADS: &[Workload] = &[
         is_compressible: false,
         ..COMPRESSIBLE
     },
+    Workload {
+        name: "full cache, 70 % adds, most of which fail",
+        write_share: 0.7,
+        write_mode: PutMode::Add,
+        ..COMPRESSIBLE
+    },
 ];
 
 fn small_text(number: usize) -> &'static [u8] {
@@ -109,6 +117,7 @@ struct Operation {
     value: &'static [u8],
     ttl_s: u64,
     is_write: bool,
+    mode: PutMode,
 }
 
 impl Workload {
@@ -156,6 +165,7 @@ impl Workload {
             value: (self.value)(usize::try_from(number).expect("at most a million keys")),
             ttl_s: (self.ttl_s)(number),
             is_write,
+            mode: self.write_mode,
         }
     }
 }
@@ -225,11 +235,12 @@ impl Cache {
 
     fn set(&self, operation: &Operation) {
         let put = Put {
+            mode: operation.mode,
             expiry: Expiry::from_wire(operation.ttl_s.cast_signed(), self.now),
             ..Put::SET
         };
         let key = self.store.key(operation.key.as_bytes());
         let reply = self.store.put(&key, &put, operation.value, self.now);
-        assert_eq!(reply.status, PutStatus::Stored);
+        assert!(reply.status == PutStatus::Stored || put.mode == PutMode::Add);
     }
 }
