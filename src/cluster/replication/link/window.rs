@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A window has the effect of one large exchange. Its *leading* requests and their replies carry only what scans have
-//! found. The *closing* exchange is an ordinary one, and only its acknowledgement counts, for the whole window. Each end
-//! applies a message only after all earlier ones of its window, so a window with a gap is simply sent again.
+//! found. The *closing* exchange is an ordinary one, and only its acknowledgement counts, for the whole window. Each
+//! end applies a message only after all earlier ones of its window, so a window with a gap is simply sent again.
 
 use std::time::Duration;
 
