@@ -14,13 +14,15 @@ use std::time::Duration;
 
 use crate::replication::message::Position;
 
-/// A window should take no longer than this, because changes wait for its end. A slow link thus has smaller ones.
+/// A window should take no more than this beyond a round trip, because changes wait for its end. A slow link thus has smaller ones.
 const DURATION_MAX: Duration = Duration::from_millis(30);
 
 /// The primary's record of the window of a session.
 #[derive(Debug, Default)]
 pub(super) struct Window {
     began_at: Duration,
+    /// The shortest exchange of the session.
+    round_trip: Option<Duration>,
     /// The requests so far.
     request_count: usize,
     /// The next request follows a leading one.
@@ -67,7 +69,11 @@ impl Window {
 
     /// Must be called when the closing reply is applied. Returns whether the leading exchanges had entries.
     pub(super) fn close(&mut self, now: Duration) -> bool {
-        let took_us = now.saturating_sub(self.began_at).as_micros().max(1);
+        let took = now.saturating_sub(self.began_at);
+        let round_trip = *self
+            .round_trip
+            .insert(self.round_trip.map_or(took, |it| it.min(took)));
+        let took_us = took.saturating_sub(round_trip).as_micros().max(1);
         let timely_count = self.request_count as u128 * DURATION_MAX.as_micros() / took_us;
         self.timely_count = timely_count.try_into().unwrap_or(usize::MAX);
         std::mem::take(&mut self.has_payload)
@@ -85,17 +91,19 @@ mod tests {
 
     #[test]
     fn a_window_shrinks_on_a_slow_link_and_grows_again() {
-        let mut window = Window::default();
-        let mut now = Duration::ZERO;
-        let sizes = [1, 1, 10, 10, 100, 100, 1, 1].map(|batch_ms| {
-            let mut size = 1;
-            while window.advance(true, 16, now).leads {
-                size += 1;
-            }
-            now += size * Duration::from_millis(batch_ms);
-            window.close(now);
-            size
-        });
-        assert_eq!(sizes, [1, 16, 16, 3, 3, 1, 1, 16]);
+        for round_trip in [0, 80].map(Duration::from_millis) {
+            let mut window = Window::default();
+            let mut now = Duration::ZERO;
+            let sizes = [0, 1, 10, 10, 100, 100, 1, 1].map(|batch_ms| {
+                let mut size = 1;
+                while window.advance(true, 16, now).leads {
+                    size += 1;
+                }
+                now += round_trip + size * Duration::from_millis(batch_ms);
+                window.close(now);
+                size
+            });
+            assert_eq!(sizes, [1, 16, 16, 3, 3, 1, 1, 16]);
+        }
     }
 }

@@ -99,8 +99,8 @@ fn one_scan_serves_all_links_to_a_returning_node() {
 
 #[test]
 fn a_resync_of_large_values_leaves_room_for_changes() {
-    let mut cluster = Cluster::linked(2, 40, Limits::for_memory(0), None);
-    for key in 0..40 {
+    let mut cluster = Cluster::linked(2, 120, Limits::for_memory(0), None);
+    for key in 0..120 {
         cluster.set(0, key);
     }
     cluster.converge();
