@@ -15,7 +15,7 @@ use crate::cluster::replication::Replication;
 use crate::session::write::prefix_filter::PrefixFilter;
 use crate::store::{BulkLoad, LoadSource, ScanCursor};
 
-/// Background compression keeps up with plain fills while they are at most this fraction of the compressed ones.
+/// Background compression keeps up with plain fills while they are at most this fraction of the dense ones.
 const PLAIN_FILL_SHARE: u64 = 8;
 
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
@@ -55,8 +55,8 @@ pub(crate) struct NodeReplication {
     pub(super) fills: BulkLoad,
     /// Bytes of plain fills that have been stored since [`Self::announce_fills`].
     pub(super) fill_size: AtomicU64,
-    /// The same for those that have stayed compressed, and so need no further work.
-    compressed_fill_size: AtomicU64,
+    /// The same for those that are as dense as on the peer, and so need no further work.
+    dense_fill_size: AtomicU64,
     has_logged_invalid_value: AtomicBool,
     /// The store holds the state for periodic snapshots.
     pub(super) has_periodic_state: AtomicBool,
@@ -82,7 +82,7 @@ impl NodeReplication {
             held: Mutex::default(),
             fills: BulkLoad::new(LoadSource::Transfer),
             fill_size: AtomicU64::new(0),
-            compressed_fill_size: AtomicU64::new(0),
+            dense_fill_size: AtomicU64::new(0),
             has_logged_invalid_value: AtomicBool::new(false),
             has_periodic_state: AtomicBool::new(false),
             needs_snapshot: AtomicBool::new(needs_snapshot),
@@ -96,8 +96,8 @@ impl NodeReplication {
         self.skipped.load(Ordering::Relaxed)
     }
 
-    pub(super) fn count_compressed_fill(&self, size: usize) {
-        self.compressed_fill_size
+    pub(super) fn count_dense_fill(&self, size: usize) {
+        self.dense_fill_size
             .fetch_add(size as u64, Ordering::Relaxed);
     }
 
@@ -116,10 +116,10 @@ impl NodeReplication {
     /// Room is made between batches because the engine holds its locks while it stores a batch.
     pub(super) fn announce_fills(&self) -> bool {
         let size = self.fill_size.swap(0, Ordering::Relaxed);
-        let compressed_size = self.compressed_fill_size.swap(0, Ordering::Relaxed);
-        let is_load = size > compressed_size / PLAIN_FILL_SHARE;
+        let dense_size = self.dense_fill_size.swap(0, Ordering::Relaxed);
+        let is_load = size > dense_size / PLAIN_FILL_SHARE;
         if is_load {
-            self.fills.announce(size + compressed_size);
+            self.fills.announce(size + dense_size);
         }
         is_load
     }

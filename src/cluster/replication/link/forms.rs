@@ -18,8 +18,9 @@ const DICTIONARY_COUNT_MAX: usize = 16;
 const PLAIN_SHARE: usize = 8;
 
 const PLAIN: u8 = 0;
-const COMPRESSED_ALONE: u8 = 1;
-const FIRST_DICTIONARY: u8 = 2;
+const LEFT_PLAIN: u8 = 1;
+const COMPRESSED_ALONE: u8 = 2;
+const FIRST_DICTIONARY: u8 = 3;
 
 /// The list of one end of a link.
 #[derive(Debug, Default)]
@@ -69,6 +70,7 @@ impl FormWriter {
         let known = &self.dictionaries.0;
         let code = |value: &Value| match &value.form {
             Form::Plain => PLAIN,
+            Form::LeftPlain => LEFT_PLAIN,
             Form::Compressed(None) => COMPRESSED_ALONE,
             Form::Compressed(Some(dictionary)) => (FIRST_DICTIONARY..)
                 .zip(known)
@@ -104,11 +106,12 @@ impl Dictionaries {
                 .extend(texts.map(|Text(text)| cx.items.adopt_dictionary(text)));
         }
         for (value, code) in batch.values_mut().zip(forms.codes) {
-            if code != PLAIN {
-                let position = code.checked_sub(FIRST_DICTIONARY);
-                let dictionary = position.and_then(|at| self.0.get(usize::from(at)));
-                value.form = Form::Compressed(dictionary.cloned());
-            }
+            value.form = match code {
+                PLAIN => Form::Plain,
+                LEFT_PLAIN => Form::LeftPlain,
+                COMPRESSED_ALONE => Form::Compressed(None),
+                _ => Form::Compressed(self.0.get(usize::from(code - FIRST_DICTIONARY)).cloned()),
+            };
         }
     }
 }

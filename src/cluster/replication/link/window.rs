@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use crate::replication::message::Position;
 
-/// A window should take no more than this beyond a round trip, because changes wait for its end. A slow link thus has smaller ones.
+/// A window should take no more than this beyond a round trip, because changes wait for its end. A slow link thus has
+/// smaller ones.
 const DURATION_MAX: Duration = Duration::from_millis(30);
 
 /// The primary's record of the window of a session.

@@ -163,6 +163,8 @@ impl Items for MapStore {
             value.data.push(text);
             let dictionary = (text != NO_DICTIONARY).then(|| self.adopt_dictionary(&[text]));
             value.form = Form::Compressed(dictionary);
+        } else if time.is_multiple_of(2) {
+            value.form = Form::LeftPlain;
         }
         Some((value, plain_size))
     }
@@ -187,7 +189,7 @@ impl Items for MapStore {
         self.fill_count
             .update(|it| it + usize::from(cause == Cause::Fill));
         let data = match &value.form {
-            Form::Plain => value.data.clone(),
+            Form::Plain | Form::LeftPlain => value.data.clone(),
             Form::Compressed(dictionary) => {
                 self.compressed_count.update(|it| it + 1);
                 (self.decompress(&value.data, dictionary.as_ref())).unwrap_or_default()

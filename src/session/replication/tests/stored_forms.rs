@@ -102,3 +102,26 @@ fn an_invalid_value_deletes_its_key_and_is_counted() {
         assert!(stats.contains(&format!("STAT invalid_peer_values {count}\r\n")));
     }
 }
+
+/// A bulk load would train dictionaries and visit all items, to find what the peer has found already.
+#[test]
+fn only_values_that_the_peer_has_not_tried_to_compress_start_a_bulk_load() {
+    let target = node(1);
+    for (form, is_load) in [(Form::LeftPlain, false), (Form::Plain, true)] {
+        let value = Value {
+            data: text(500).into_bytes(),
+            client_flags: 0,
+            ttl_s: None,
+            binary_key: false,
+            idle_s: 0,
+            form,
+        };
+        let shared = &target.shared;
+        shared.write(first_key().as_bytes(), &value, Mark::Replica, Cause::Fill);
+        assert_eq!(
+            shared.read(first_key().as_bytes()).unwrap().data,
+            value.data
+        );
+        assert_eq!(shared.replication().unwrap().announce_fills(), is_load);
+    }
+}

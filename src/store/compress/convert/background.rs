@@ -76,6 +76,11 @@ impl Store {
         }
     }
 
+    /// Whether values are being compressed for lack of memory.
+    pub fn is_short_of_memory(&self) -> bool {
+        self.compression.is_memory_short()
+    }
+
     /// Compresses some cold items of these shards, if free memory is short.
     pub(crate) fn compress_share(&self, share: &mut ShardShare, pause: fn(), now: Now) -> Progress {
         if !self.compression.is_memory_short() {
