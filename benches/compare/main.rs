@@ -1,6 +1,6 @@
 //! Comparison of memcached and larderd: CPU time per request and throughput, memory per item and per connection, real
-//! values in a full cache, the cost of a replicated pair, and the goals at production size.
-//! `make figures` selects the rows of `docs/performance.md`.
+//! values in a full cache, the cost of a replicated pair, the time to move a whole cache, and the goals at production
+//! size. `make figures` selects the rows of `docs/performance.md`.
 //!
 //! Both servers run at the same time and get load alternately (A B B A), so that a slow phase of the
 //! machine affects both. Each pair of runs gives one ratio; the table has the median with its confidence
@@ -25,6 +25,7 @@ mod statistics;
 mod tls;
 mod valkey;
 mod values;
+mod whole_cache;
 
 use load::{floor, report};
 use options::{HELP, Options};
@@ -52,6 +53,9 @@ fn compare(arguments: &[String]) -> io::Result<()> {
     }
     if options.replication {
         pair::compare(&options)?;
+    }
+    if options.replication && options.values.is_some() {
+        whole_cache::compare(&options)?;
     }
     if options.density {
         density::compare(&options, &cores)?;

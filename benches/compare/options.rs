@@ -32,7 +32,8 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --no-full-cache leave out the rows named `full cache`: hits and CPU time by workload
   --no-cpu        leave out CPU time with free memory
   --no-replication
-                  leave out the rows named `replicated`: CPU time of a pair and of HAProxy
+                  leave out the rows named `replicated`: CPU time of a pair and of HAProxy,
+                  and `whole cache`: a resync and a snapshot, beside Valkey
   --no-density    leave out items per memory, and idle connections
   --no-values     leave out real values in a full cache
   --no-snapshot   leave out the snapshot of `large fill`, which takes most of its time. larderd
@@ -41,7 +42,7 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
                   goal exits with 1
 environment:
   PEER            the memcached to compare with (default memcached, from PATH)
-  VALKEY          the Valkey for memory per item (default valkey-server, from PATH). conda-forge
+  VALKEY          the Valkey to compare with (default valkey-server, from PATH). conda-forge
                   has it in the package valkey-server
   HAPROXY         the HAProxy in front of a pair (default haproxy, from PATH or /usr/sbin)
   LARDERD         the larderd to compare (default: this build)
@@ -152,6 +153,7 @@ impl Options {
             || name.starts_with("full cache")
             || name.starts_with("large fill")
             || name.starts_with("replicated")
+            || name == "whole cache"
             || name.ends_with("item counts");
         name.contains(&self.only) && (is_in_manual || !self.manual)
     }

@@ -22,6 +22,8 @@ use crate::statistics::median;
 
 const HAPROXY_CONFIG: &str = include_str!("../../packaging/haproxy/larder.cfg");
 
+const NODE_FLAGS: [&str; 4] = ["-m", "2048", "-t", "1"];
+
 /// Longest wait for the standby to catch up.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -54,13 +56,13 @@ pub(crate) fn compare(options: &Options) -> io::Result<()> {
     if rows.is_empty() {
         return Ok(());
     }
-    let single = start_node(&options.larderd, free_port()?, &[])?;
+    let single = start_node(&options.larderd, free_port()?, &NODE_FLAGS)?;
     let pair = Pair::start(&options.larderd)?;
     for server in [&single, &pair.primary] {
         let spec = spec(options, rows[0], server);
         loadgen::fill(&spec, 0..options.keys).map_err(io::Error::other)?;
     }
-    pair.await_sync()?;
+    await_sync(&pair.primary)?;
     let haproxy = start_haproxy(&options.haproxy, &pair)?;
 
     let mut out = io::stdout();
@@ -84,16 +86,28 @@ pub(crate) fn compare(options: &Options) -> io::Result<()> {
     Ok(())
 }
 
-fn start_node(larderd: &Path, port: u16, flags: &[&str]) -> io::Result<Server> {
+pub(crate) fn start_node(larderd: &Path, port: u16, flags: &[&str]) -> io::Result<Server> {
     let mut command = Command::new(larderd);
     command
         .args(["-l", "127.0.0.1", "-p", &port.to_string()])
-        .args(["-m", "2048", "-t", "1"])
         .args(flags);
     if rustix::process::geteuid().is_root() {
         command.args(["-u", "root"]);
     }
     Server::spawn(&mut command, port)
+}
+
+/// Waits until the standby has acknowledged every change.
+pub(crate) fn await_sync(primary: &Server) -> io::Result<()> {
+    let deadline = Instant::now() + SYNC_TIMEOUT;
+    while Instant::now() < deadline {
+        let status = primary.report("cluster")?;
+        if status.get("pair_state") == Some("current") && status.get("pair_waiting") == Some("0") {
+            return Ok(());
+        }
+        thread::sleep(Duration::from_millis(20));
+    }
+    Err(io::Error::other("the standby does not catch up"))
 }
 
 struct Pair {
@@ -110,7 +124,8 @@ impl Pair {
         let members = format!("127.0.0.1:{primary_port},127.0.0.1:{standby_port}");
         let start_member = |port, admin_port| {
             let admin = format!("127.0.0.1:{admin_port}");
-            start_node(larderd, port, &["--pair", &members, "--admin", &admin])
+            let flags = [NODE_FLAGS, ["--pair", &members, "--admin", &admin]];
+            start_node(larderd, port, flags.as_flattened())
         };
         let standby = start_member(standby_port, free_port()?)?;
         let health_port = free_port()?;
@@ -120,23 +135,8 @@ impl Pair {
             standby,
             health_port,
         };
-        pair.await_sync()?;
+        await_sync(&pair.primary)?;
         Ok(pair)
-    }
-
-    /// Waits until the standby has acknowledged every change.
-    fn await_sync(&self) -> io::Result<()> {
-        let deadline = Instant::now() + SYNC_TIMEOUT;
-        while Instant::now() < deadline {
-            let status = self.primary.report("cluster")?;
-            if status.get("pair_state") == Some("current")
-                && status.get("pair_waiting") == Some("0")
-            {
-                return Ok(());
-            }
-            thread::sleep(Duration::from_millis(20));
-        }
-        Err(io::Error::other("the standby does not catch up"))
     }
 
     /// Fails if HAProxy has sent clients to the standby, where a request has another cost.
@@ -211,7 +211,7 @@ impl Round {
             if outcome.counts.misses > 0 || outcome.counts.errors > 0 {
                 return Err(io::Error::other("a key was missing, or a request failed"));
             }
-            pair.await_sync()
+            await_sync(&pair.primary)
         };
         let (_, [single_us]) = cpu_per_request(single, [single], || run(single))?;
 

@@ -1,19 +1,22 @@
-//! Valkey as a cache, for the comparison of memory per item.
+//! Valkey, for the comparisons of memory per item and of moving a whole cache.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::ops::Range;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use crate::client::BATCH_COUNT;
 use crate::dataset::Items;
 use crate::load::cores;
 use crate::load::server::{Server, free_port};
 
+const INFO_TIMEOUT: Duration = Duration::from_secs(300);
+
 pub(crate) struct Valkey {
-    server: Server,
+    pub(crate) server: Server,
     connection: BufReader<TcpStream>,
     output: Vec<u8>,
 }
@@ -29,14 +32,26 @@ impl Valkey {
 
     /// Starts a server that evicts the least recently used keys and saves nothing.
     pub(crate) fn start(program: &Path, limit_mib: u32, on: &[usize]) -> io::Result<Self> {
+        let limit = format!("{limit_mib}mb");
+        let flags = [
+            "--maxmemory",
+            &limit,
+            "--maxmemory-policy",
+            "allkeys-lru",
+            "--save",
+            "",
+        ];
+        cores::with(on, || Self::start_with(program, &flags))
+    }
+
+    pub(crate) fn start_with(program: &Path, flags: &[&str]) -> io::Result<Self> {
         let port = free_port()?;
         let mut command = Command::new(program);
         command
             .args(["--bind", "127.0.0.1", "--port", &port.to_string()])
-            .args(["--maxmemory", &format!("{limit_mib}mb")])
-            .args(["--maxmemory-policy", "allkeys-lru", "--save", ""])
+            .args(flags)
             .stdout(Stdio::null());
-        let server = cores::with(on, || Server::spawn(&mut command, port))?;
+        let server = Server::spawn(&mut command, port)?;
         let stream = TcpStream::connect(server.address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -79,7 +94,23 @@ impl Valkey {
     }
 
     pub(crate) fn has_evicted(&mut self) -> io::Result<bool> {
-        self.queue(&[b"INFO", b"stats"])?;
+        Ok(self.info("evicted_keys")? != "0")
+    }
+
+    /// Waits until a field of `INFO` has this value.
+    pub(crate) fn await_info(&mut self, field: &str, value: &str) -> io::Result<()> {
+        let deadline = Instant::now() + INFO_TIMEOUT;
+        while self.info(field)? != value {
+            if Instant::now() > deadline {
+                return Err(io::Error::other(format!("Valkey's {field} is not {value}")));
+            }
+            thread::sleep(Duration::from_millis(20));
+        }
+        Ok(())
+    }
+
+    fn info(&mut self, field: &str) -> io::Result<String> {
+        self.queue(&[b"INFO"])?;
         self.send()?;
         let size = self.number('$')?;
         let mut info = String::new();
@@ -87,8 +118,8 @@ impl Valkey {
             .take(size + 2)
             .read_to_string(&mut info)?;
         let mut lines = info.lines();
-        let evicted = lines.find_map(|line| line.strip_prefix("evicted_keys:"));
-        Ok(evicted.ok_or_else(|| unexpected(&info))? != "0")
+        let value = lines.find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+        Ok(value.ok_or_else(|| unexpected(&info))?.to_owned())
     }
 
     fn queue(&mut self, words: &[&[u8]]) -> io::Result<()> {

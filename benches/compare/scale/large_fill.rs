@@ -20,6 +20,7 @@ use crate::dataset::{Dataset, mean_size, read_values};
 use crate::load::machine;
 use crate::load::server::Server;
 use crate::options::Options;
+use crate::whole_cache::SNAPSHOT_DIRECTORY;
 
 const TABLE_HEAD: &str = "\
 | Server | Items | Resident memory | Hits | CPU time, set | CPU time, get | Longest get | Restart with a snapshot | \
@@ -41,9 +42,6 @@ const GET_BATCHES: usize = 2000;
 const KEPT_SHARE_MIN: f64 = 0.95;
 
 const MEMORY_FILE_DIRECTORY: &str = "/dev/shm";
-
-/// The directory for temporary files may be in memory.
-const SNAPSHOT_DIRECTORY: &str = "target";
 
 type Measurement = fn(&Workload, &Path) -> io::Result<()>;
 

@@ -150,7 +150,7 @@ impl Cache {
 }
 
 /// Reads one of the archives that `values.py` writes.
-fn real_values(kind: &str) -> io::Result<Values> {
+pub(crate) fn real_values(kind: &str) -> io::Result<Values> {
     read_values(&Path::new(VALUES).join(format!("{kind}.dump")))
 }
 
