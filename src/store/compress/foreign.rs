@@ -147,7 +147,7 @@ impl Store {
         }
     }
 
-    /// Like [`Self::adopt_dictionaries`] for one dictionary of a peer, which may get any slot. Without one, the result
+    /// Installs a dictionary of a peer in any slot, unless the store has the same one. Without a free slot, the result
     /// serves only to decompress values.
     pub fn adopt_dictionary(&self, text: &[u8], now: Now) -> Arc<NumberedDictionary> {
         let new = |number| {
