@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Duration;
 
 use serde_json::json;
 
@@ -15,11 +13,8 @@ use crate::cluster::{Node, NodeList};
 
 /// The name that messages use for the node list file.
 ///
-/// `wait_until_declared` also compares against this name, because only a file needs a `version` line.
+/// `declaration` also compares against this name, because only a file needs a `version` line.
 const NODES_FILE: &str = "--cluster-file";
-
-/// How often the nodes are polled while waiting for a list that comes from a file or DNS.
-const DECLARED_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn address(node: &Node) -> Address {
     Address::Tcp {
@@ -158,18 +153,13 @@ pub(crate) fn may_be_outdated(context: &CliContext) -> ClientResult<bool> {
     Ok(report.word("source") == "etcd" && report.get("source_error").is_some())
 }
 
-/// Whether an `asked` node serves a list of exactly these nodes, in which case clients may already be using it.
-pub(crate) fn is_served_by_any(context: &CliContext, asked: &[Node], nodes: &[Node]) -> bool {
-    let mut served = asked.iter().map(|node| context.ask(&address(node), served));
-    served.any(|served| served.is_ok_and(|served| served.nodes() == nodes))
-}
-
-/// An error with exit code 1 that names these nodes.
-pub(crate) fn failure_of<'n>(
-    nodes: impl IntoIterator<Item = &'n Node>,
-    text: &'static str,
-) -> ClientError {
-    error_at(nodes, ClientError::ConditionFailed(text))
+/// The error for nodes that still give clients the old list.
+pub(crate) fn missed(nodes: &[Node]) -> ClientError {
+    let error = ClientError::ConditionFailed(
+        "did not get the new node list, which the other nodes now serve. Repeat this command when the node is \
+         reachable, or remove it with `larder cluster leave`",
+    );
+    error_at(nodes, error)
 }
 
 /// Prefixes an error with the names of these nodes, unless it already names a server.
@@ -187,9 +177,7 @@ pub(crate) fn error_at<'n>(
 
 /// The result of publishing a node list.
 pub(crate) struct Published {
-    pub(crate) node_list: NodeList,
-    /// The number of nodes that were unreachable.
-    pub(crate) missed: usize,
+    node_list: NodeList,
     /// The unreachable nodes that will not get the list by themselves, as they would from a file or DNS.
     outdated: Vec<Node>,
 }
@@ -198,21 +186,16 @@ impl Published {
     pub(crate) fn complete(node_list: NodeList) -> Self {
         Self {
             node_list,
-            missed: 0,
             outdated: Vec::new(),
         }
     }
 
     /// Fails if a node may still give clients the old list.
-    pub(crate) fn check(&self) -> ClientResult<()> {
+    fn check(&self) -> ClientResult<()> {
         if self.outdated.is_empty() {
             return Ok(());
         }
-        Err(failure_of(
-            &self.outdated,
-            "did not get the new node list, which the other nodes now serve. Repeat this command when the node is \
-             reachable, or remove it with `larder cluster leave`",
-        ))
+        Err(missed(&self.outdated))
     }
 
     pub(crate) fn output(&self) -> CommandOutput {
@@ -220,18 +203,14 @@ impl Published {
         let count = self.node_list.nodes().len();
         (
             format!("version {version}, {count} nodes\n"),
-            json!({ "version": version, "nodes": count, "missed": self.missed }),
+            json!({ "version": version, "nodes": count, "missed": self.outdated.len() }),
         )
     }
 }
 
 /// Replaces the node list. With etcd, one node stores it for the whole cluster. Otherwise the list is sent to every
 /// node under the same version, and unreachable nodes keep the old list until the operator repeats the command.
-pub(crate) fn publish(
-    context: &CliContext,
-    old: &NodeList,
-    nodes: Vec<Node>,
-) -> ClientResult<Published> {
+fn publish(context: &CliContext, old: &NodeList, nodes: Vec<Node>) -> ClientResult<Published> {
     let mut connection = context.connect()?;
     let mut all_connections = Vec::new();
     let mut version = old.version();
@@ -285,7 +264,6 @@ pub(crate) fn publish(
     }
     Ok(Published {
         node_list: node_list(context)?,
-        missed: outdated.len(),
         outdated,
     })
 }
@@ -301,67 +279,17 @@ pub(crate) fn replace(context: &CliContext, old: &NodeList, new: &NodeList) -> C
     published.check()
 }
 
-/// Tells the operator what to put in the file or in DNS, and waits until all running nodes of both lists serve the new
-/// list. Returns early if the `ended` channel is closed.
-pub(crate) fn wait_until_declared(
-    context: &CliContext,
-    source: &str,
-    old: &NodeList,
-    new: &NodeList,
-    ended: &Receiver<()>,
-) -> ClientResult<Published> {
-    if !node_list(context).is_ok_and(|listed| listed.nodes() == new.nodes()) {
-        let mut text = format!("the keys have been migrated. Now change the list in {source} to:");
-        if source == NODES_FILE {
-            text += &format!("\nversion {}", new.version());
-        }
-        for node in new.nodes() {
-            text += &match source == NODES_FILE {
-                true => format!("\n{node}"),
-                false => format!("\n{}:{}", node.name(), node.port()),
-            };
-        }
-        context.print_status(&text);
+/// Tells the operator what to put in the file or in DNS. `source` is the result of [`declared_in`].
+pub(crate) fn declaration(source: &str, new: &NodeList) -> String {
+    let mut text = format!("the keys have been migrated. Now change the list in {source} to:");
+    if source == NODES_FILE {
+        text += &format!("\nversion {}", new.version());
     }
-    // Clients may also fetch the list from nodes that are leaving.
-    let all: BTreeSet<&Node> = old.nodes().iter().chain(new.nodes()).collect();
-    // The nodes that did not answer the previous poll. A node that hangs or refuses clients still accepts
-    // connections, but one lost connection does not show that it is down.
-    let mut silent = BTreeSet::new();
-    loop {
-        let mut newest = None;
-        let mut waiting = None;
-        let mut missed = 0;
-        for node in &all {
-            let connection = context.connect_to(&address(node));
-            let reply = connection.map(|mut connection| served(&mut connection));
-            let was_silent = silent.remove(node);
-            let is_silent = matches!(&reply, Ok(Err(error)) if error.is_connection_lost());
-            if is_silent {
-                silent.insert(node);
-            }
-            match reply {
-                Ok(Ok(served)) if served.nodes() == new.nodes() => newest = Some(served),
-                Ok(_) if !(is_silent && was_silent) => waiting = Some(node),
-                // A node that is down will read the new list at startup.
-                _ => missed += usize::from(new.nodes().contains(node)),
-            }
-        }
-        match (newest, waiting) {
-            (Some(node_list), None) => {
-                return Ok(Published {
-                    missed,
-                    ..Published::complete(node_list)
-                });
-            }
-            (_, Some(node)) => {
-                let words = format!("waiting until {node} has the new list");
-                context.progress.show(words);
-            }
-            (None, None) => context.progress.show("no node answers"),
-        }
-        if ended.recv_timeout(DECLARED_INTERVAL) != Err(RecvTimeoutError::Timeout) {
-            return Err(ClientError::Interrupted);
-        }
+    for node in new.nodes() {
+        text += &match source == NODES_FILE {
+            true => format!("\n{node}"),
+            false => format!("\n{}:{}", node.name(), node.port()),
+        };
     }
+    text
 }

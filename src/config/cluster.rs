@@ -138,10 +138,10 @@ impl ClusterConfig {
         self.source() == ClusterSource::None && self.state_file.is_none() && self.pair.is_none()
     }
 
-    /// Keeps a list that a restart would lose in `directory`. A line in the packaged configuration could not do that:
+    /// Keeps the list and the state of a rebalance in `directory`. A line in the packaged configuration could not do that:
     /// an upgrade leaves an edited file alone, and a copy for another instance would name the same state file.
     pub(super) fn default_state_file(&mut self, directory: &Path) {
-        if self.has_volatile_list() {
+        if self.state_file.is_none() && self.pair.is_none() {
             self.state_file = Some(directory.join("cluster"));
         }
     }
@@ -276,13 +276,17 @@ mod tests {
     }
 
     #[test]
-    fn a_service_keeps_a_list_without_a_source_in_its_state_directory() {
+    fn a_service_keeps_its_list_in_its_state_directory() {
         let service = [("STATE_DIRECTORY", "/a:/b"), ("NOTIFY_SOCKET", "/n")];
         for (arguments, environment, expected) in [
             ("-v", &service[..], Some("/a/cluster")),
             ("--cluster-state /s", &service, Some("/s")),
             ("--pair a,b", &service, None),
-            ("--cluster-etcd http://etcd:2379", &service, None),
+            (
+                "--cluster-etcd http://etcd:2379",
+                &service,
+                Some("/a/cluster"),
+            ),
             ("-v", &service[..1], None),
         ] {
             let cluster = load_with(arguments, environment).unwrap().config.cluster;

@@ -35,6 +35,7 @@ impl Session {
             if ctx.has_failed.get() {
                 self.attribute_failures(context);
             }
+            drop(ctx);
             context.counters.requests.add(step.served.into());
             consumed += step.consumed;
             if message == ProtocolError::Unknown.reply() {

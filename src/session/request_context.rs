@@ -10,6 +10,7 @@ use super::stampede::table::ClientNumber;
 use super::value::pinned_reply::PinnedReply;
 use super::write::{Origin, Writer};
 use crate::auth::{Permission, UserQuota};
+use crate::cluster::rebalance::Permit;
 use crate::config::Config;
 use crate::limits::{COPY_SIZE_MAX, OUTPUT_SIZE_HIGH};
 use crate::protocol::admin::streams;
@@ -40,8 +41,8 @@ pub(super) struct RequestContext<'a> {
     pub(super) watched: u32,
     /// The connection is a bulk load whose values are compressed as they are stored.
     pub(super) compresses_puts: bool,
-    /// See [`super::Session::is_coordinator`].
-    pub(super) is_coordinator: bool,
+    /// Those of the writes to moving keys.
+    pub(super) permits: Vec<Permit>,
     /// A failure has been counted, which the session must attribute to its client.
     pub(super) has_failed: Cell<bool>,
     /// Permissions and rate limit. `None` allows everything. Set it with [`Self::set_rights`].
@@ -79,7 +80,7 @@ impl<'a> RequestContext<'a> {
             rights,
             watched: context.shared.hub.watched(),
             compresses_puts: false,
-            is_coordinator: false,
+            permits: Vec::new(),
             has_failed: Cell::new(false),
             copy_size_max: COPY_SIZE_MAX,
             copy_alone_max: COPY_SIZE_MAX,
@@ -191,7 +192,6 @@ impl<'a> RequestContext<'a> {
                 worker: self.context.worker,
                 fd: self.fd,
                 command,
-                is_coordinator: self.is_coordinator,
             },
             now: self.now(),
         }

@@ -57,7 +57,10 @@ pub(super) const DETAIL: u32 = 1 << 30;
 /// Feature bit: requests may have to wait for the recovery of their keys, or be refused while the cluster forms.
 pub(super) const RECOVERY: u32 = 1 << 29;
 
-const FEATURE_BITS: u32 = MISS_LOCKS | DETAIL | RECOVERY;
+/// Feature bit: some keys are moving to or from another node.
+pub(super) const MOVING: u32 = 1 << 28;
+
+const FEATURE_BITS: u32 = MISS_LOCKS | DETAIL | RECOVERY | MOVING;
 
 #[derive(Debug, Default)]
 pub struct Hub {

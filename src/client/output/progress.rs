@@ -13,7 +13,7 @@ use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use parking_lot::Mutex;
 
 use super::wrap::terminal_width;
-use crate::client::suspension::DeferredSuspension;
+use crate::client::suspension::{DeferredSuspension, DeferredTermination};
 use crate::report::units;
 
 /// Commands that finish within this time show no progress line.
@@ -87,8 +87,9 @@ fn start_bar(status: Arc<Mutex<Status>>) -> ProgressBar {
     let style = ProgressStyle::with_template("{line}").expect("a valid template");
     let bar = ProgressBar::no_length().with_style(style.with_key("line", write_line));
     if !bar.is_hidden() {
-        // The thread that draws the line must not let Ctrl-Z suspend a listing.
-        let _inherited = DeferredSuspension::begin();
+        // The thread that draws the line must not receive the signals that a listing or a rebalance defers.
+        let _suspension = DeferredSuspension::begin();
+        let _termination = DeferredTermination::begin();
         bar.enable_steady_tick(UPDATE_INTERVAL);
     }
     bar

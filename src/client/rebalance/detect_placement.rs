@@ -5,12 +5,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::record::RebalanceRecord;
-use super::rules::routes::Routes;
-use super::stored_keys::{self, Inference};
 use crate::client::commands::inspect::monitor::can_watch_mutations;
 use crate::client::connection::reply_error;
-use crate::client::key::{Key, shown};
+use crate::client::key::shown;
 use crate::client::node_lists;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
@@ -36,20 +33,12 @@ const SAMPLE_COUNT: usize = 1000;
 /// be health checks.
 const UNLISTED_KEY_COUNT_MIN: usize = 10;
 
-/// The option name that precedes each prefix in [`KnownClients::names`].
-const UNHASHED_OPTION: &str = "--unhashed-prefix ";
-
-pub(super) const UNDETECTED: ClientError = ClientError::ConditionFailed(
-    "too few requests to detect the hashing scheme, and the stored keys do not show it: name the clients with \
-     --placement. Nothing was changed",
-);
-
 /// How certain it is that the hashing schemes are the right ones.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Certainty {
     /// Any known scheme may be in use, so orphaned keys cannot be identified.
     Unknown,
-    /// The operator has named the schemes or the stored keys show them, and there are too few requests to verify them.
+    /// The operator has named the schemes, and there are too few requests to verify them.
     Named,
     /// The sampled requests confirm the schemes.
     Seen,
@@ -70,55 +59,11 @@ impl KnownClients {
     /// Samples the requests to `nodes`, which must be in list order. Schemes named by the operator are accepted unless
     /// the requests contradict them.
     pub(crate) fn find(context: &CliContext, nodes: &[Node]) -> ClientResult<Self> {
-        Self::from_requests(context, nodes, &sample_requests(context, nodes)?)
-    }
-
-    /// Like [`Self::find`], for a change from `old` to `new`. Checks that no clients use the nodes that will be added,
-    /// and falls back to the stored keys. `record` is the record of an earlier rebalance.
-    pub(super) fn find_for_change(
-        context: &CliContext,
-        [old, new]: [&[Node]; 2],
-        record: Option<&RebalanceRecord>,
-    ) -> ClientResult<Self> {
-        let all = Routes::all_nodes(old, new);
-        let samples = sample_nodes(context, &all)?;
-        let (listed, added) = samples.split_at(old.len());
-        if added.iter().any(shows_clients) {
-            return Err(ClientError::refused(
-                "clients use a node that the list does not have, so its items cannot be replaced",
-            ));
-        }
-        let sample = merge(listed);
-        let known = match Self::from_requests(context, old, &sample) {
-            // Without migration, a change could turn the orphaned keys of an earlier one into stale values.
-            Err(ClientError::Refused(words))
-                if record.is_none() && context.placements.is_empty() && old != new =>
-            {
-                let words = format!("{words}; --no-move changes only the list");
-                return Err(ClientError::Refused(words));
-            }
-            known => known?,
-        };
-        if known.certainty == Certainty::Named
-            && let Some(record) = record
-            && let Some(rules) = stored_keys::better_scheme(context, old, record, &known.rules)?
-        {
-            return Err(ClientError::refused(format!(
-                "--placement {} would delete items in use; the stored keys show: {}. Nothing was changed",
-                known.names(),
-                Self::new(rules, Certainty::Named).names()
-            )));
-        }
-        if known.certainty != Certainty::Unknown {
-            return Ok(known);
-        }
-        match stored_keys::infer(context, [old, new], record)? {
-            Inference::Scheme(rules) if sample.contradiction(old, &rules).is_none() => {
-                Ok(Self::new(rules, Certainty::Named))
-            }
-            Inference::Ambiguous => Ok(known),
-            Inference::Scheme(_) | Inference::Unexplained => Err(UNDETECTED),
-        }
+        Self::from_requests(
+            context,
+            nodes,
+            &sample_nodes(context, nodes)?.into_iter().collect(),
+        )
     }
 
     /// Evaluates a sample of the requests to `nodes`.
@@ -156,75 +101,18 @@ impl KnownClients {
             return Ok(named);
         };
         let shown = match sample.clients(nodes, &[]) {
-            FoundClients::Known(rules) => {
-                let found = Self::new(rules, Certainty::Seen);
-                format!("the requests show: {}", found.names())
-            }
+            FoundClients::Known(rules) => format!("the requests show: {}", names(&rules)),
             FoundClients::TooFew => "too few requests show the right one".to_owned(),
             FoundClients::Unknown { .. } => "no known hashing scheme explains them".to_owned(),
         };
         Err(ClientError::refused(format!(
             "--placement {} explains only {percent} % of the keys that clients request, so items in use would be deleted; {shown}. \
              Nothing was changed",
-            named.names()
+            names(&named.rules)
         )))
     }
 
-    /// The names of the clients, as far as they are known, and the prefixes that they do not hash.
-    pub(crate) fn names(&self) -> String {
-        let clients = self.rules.clients.iter();
-        let mut names: Vec<_> = clients.map(|client| client.name().to_owned()).collect();
-        let unhashed = self.rules.unhashed.iter();
-        names.extend(unhashed.map(|prefix| format!("{UNHASHED_OPTION}{}", shown(prefix))));
-        names.join(", ")
-    }
-
-    pub(crate) fn text(&self) -> String {
-        if self.certainty != Certainty::Unknown {
-            return format!("clients place keys as: {}\n", self.names());
-        }
-        "too few requests to detect the hashing scheme: keys are migrated for all known clients, unless \
-         --placement names yours\n"
-            .to_owned()
-    }
-
-    /// Keeps only the hashing schemes that were also found by `later`, a later detection, and returns how certain they
-    /// are. The result is `Unknown` if none remain. It is also `Unknown` if `later` found an additional prefix that
-    /// clients do not hash, because the keys with that prefix have been migrated to the wrong nodes.
-    pub(crate) fn restrict(&mut self, later: &Self) -> Certainty {
-        let rules = &mut self.rules;
-        rules
-            .clients
-            .retain(|client| later.rules.clients.contains(client));
-        let mut unhashed = later.rules.unhashed.iter();
-        if !rules.clients.is_empty() && unhashed.all(|prefix| rules.unhashed.contains(prefix)) {
-            Certainty::Seen
-        } else {
-            Certainty::Unknown
-        }
-    }
-
-    /// Parses the output of [`Self::names`]. If any name is not recognized, the schemes are treated as unknown.
-    pub(crate) fn parse(names: &str) -> Self {
-        let mut rules = PlacementRules {
-            clients: Vec::new(),
-            unhashed: Vec::new(),
-        };
-        for name in names.split(", ") {
-            let prefix = name.strip_prefix(UNHASHED_OPTION);
-            let prefix = prefix.and_then(|text| Key::parse(text.as_bytes()).ok());
-            if let Some(prefix) = prefix {
-                rules.unhashed.push(prefix.to_vec());
-            } else if let Some(client) = Client::by_name(name) {
-                rules.clients.push(client);
-            } else {
-                return Self::unknown(&[]);
-            }
-        }
-        Self::new(rules, Certainty::Named)
-    }
-
-    /// Assumes that every known scheme is in use, so that any client will find its items.
+    /// Any known scheme may be in use.
     fn unknown(unhashed: &[Vec<u8>]) -> Self {
         let rules = PlacementRules {
             clients: Client::ALL.to_vec(),
@@ -234,33 +122,32 @@ impl KnownClients {
     }
 }
 
-/// Samples the requests to all of these nodes. The sample has the positions of the nodes in `nodes`.
-pub(super) fn sample_requests(context: &CliContext, nodes: &[Node]) -> ClientResult<RequestSample> {
-    Ok(merge(&sample_nodes(context, nodes)?))
+/// The names of the clients, and the prefixes that they do not hash.
+pub(super) fn names(rules: &PlacementRules) -> String {
+    let clients = rules.clients.iter().map(|client| client.name().to_owned());
+    let unhashed = rules
+        .unhashed
+        .iter()
+        .map(|prefix| format!("--unhashed-prefix {}", shown(prefix)));
+    clients.chain(unhashed).collect::<Vec<_>>().join(", ")
 }
 
 /// Whether clients use this unlisted node.
 pub(super) fn has_clients(context: &CliContext, node: &Node) -> ClientResult<bool> {
-    Ok(shows_clients(&sample_requests(
-        context,
-        std::slice::from_ref(node),
-    )?))
+    Ok(sample_nodes(context, std::slice::from_ref(node))?
+        .iter()
+        .any(shows_clients))
 }
 
-fn shows_clients(unlisted: &RequestSample) -> bool {
+pub(super) fn shows_clients(unlisted: &RequestSample) -> bool {
     unlisted.count() >= UNLISTED_KEY_COUNT_MIN
 }
 
-fn merge(samples: &[RequestSample]) -> RequestSample {
-    let mut all = RequestSample::default();
-    for sample in samples {
-        all.extend(sample.clone());
-    }
-    all
-}
-
-/// Takes a sample from each node, all at the same time.
-fn sample_nodes(context: &CliContext, nodes: &[Node]) -> ClientResult<Vec<RequestSample>> {
+/// Takes a sample from each node, all at the same time. The samples have the positions of the nodes in `nodes`.
+pub(super) fn sample_nodes(
+    context: &CliContext,
+    nodes: &[Node],
+) -> ClientResult<Vec<RequestSample>> {
     let time_max = match context.placements.is_empty() {
         true => SAMPLE_DURATION_MAX,
         false => SAMPLE_DURATION_MIN,
@@ -268,7 +155,14 @@ fn sample_nodes(context: &CliContext, nodes: &[Node]) -> ClientResult<Vec<Reques
     context.progress.show("sampling client requests");
     thread::scope(|scope| {
         let threads = nodes.iter().enumerate().map(|(index, node)| {
-            let sample = move || sample_node(context, index, node, time_max);
+            let sample = move || match sample_node(context, index, node, time_max) {
+                Err(error) if error.is_connection_lost() => {
+                    let mut sample = RequestSample::default();
+                    sample.add_down_node(index);
+                    Ok(sample)
+                }
+                sample => sample,
+            };
             thread::Builder::new().spawn_scoped(scope, sample)
         });
         let threads: Vec<_> = threads.collect::<Result<_, _>>()?;
@@ -278,7 +172,7 @@ fn sample_nodes(context: &CliContext, nodes: &[Node]) -> ClientResult<Vec<Reques
     })
 }
 
-/// Samples the requests to the node at position `index` of the list. An unreachable node is recorded as down.
+/// Samples the requests to the node at position `index` of the list.
 fn sample_node(
     context: &CliContext,
     index: usize,
@@ -287,10 +181,7 @@ fn sample_node(
 ) -> ClientResult<RequestSample> {
     let mut sample = RequestSample::default();
     let address = node_lists::address(node);
-    let Ok(mut connection) = context.connect_to(&address) else {
-        sample.add_down_node(index);
-        return Ok(sample);
-    };
+    let mut connection = context.connect_to(&address)?;
     let streams = match can_watch_mutations(&mut connection)? {
         true => "fetchers mutations",
         false => "fetchers",
@@ -311,30 +202,4 @@ fn sample_node(
         sampled += begun.elapsed().min(READ_DURATION_MAX);
     }
     Ok(sample)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_with_prefixes_round_trip() {
-        let rules = PlacementRules {
-            clients: vec![Client::Ketama, Client::Pymemcache],
-            unhashed: vec![b"shop,".to_vec(), b"with blank\n".to_vec()],
-        };
-        let known = KnownClients {
-            rules,
-            certainty: Certainty::Named,
-        };
-        let read = KnownClients::parse(&known.names());
-        assert_eq!(
-            (read.rules, read.certainty),
-            (known.rules, Certainty::Named)
-        );
-        for unknown in ["", "ketama, new", "ketama, --unhashed-prefix "] {
-            let read = KnownClients::parse(unknown);
-            assert_eq!(read.certainty, Certainty::Unknown, "{unknown}");
-        }
-    }
 }

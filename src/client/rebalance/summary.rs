@@ -1,197 +1,233 @@
-//! The counters of a rebalance, and the text and JSON output that is built from them.
+//! What a rebalance tells its operator: its progress, its result and its errors.
 
 use std::time::Duration;
 
 use serde_json::json;
 
-use super::detect_placement::{Certainty, KnownClients};
+use super::detect_placement::names;
 use crate::client::key::shown;
-use crate::client::node_lists::Published;
-use crate::client::{ClientResult, CommandOutput};
+use crate::client::node_lists::{self, Published};
+use crate::client::{CliContext, ClientError, CommandOutput};
+use crate::cluster::placement::PlacementRules;
+use crate::cluster::rebalance::{Event, Failure, Limits, Outcome, Plan, Refusal, Scheme};
 use crate::cluster::{Node, NodeList};
-use crate::report::units;
+use crate::report::units::{self, count, counted};
 
-#[derive(Clone, Debug, Default)]
-pub(crate) struct MigrationCounts {
-    pub(crate) items: u64,
-    /// The number of items that have to be migrated, and their total size in bytes.
-    pub(crate) to_migrate: u64,
-    pub(crate) size: u64,
-    /// Orphaned keys: items on nodes where no client looks for them.
-    pub(crate) orphaned: u64,
-    /// Items migrated by the initial scan, and items migrated again because clients changed them.
-    pub(crate) migrated: u64,
-    pub(crate) migrated_again: u64,
-    /// Keys that were changed on several nodes, in an unknown order.
-    pub(crate) conflicts: u64,
-    /// Keys that were deleted as a precaution, because a client may have deleted them on one node after writing them on
-    /// another.
-    pub(crate) unsure: u64,
-    /// Orphaned keys that were deleted.
-    pub(crate) removed: u64,
-    /// Items that were not migrated because their new node is full.
-    pub(crate) cold: u64,
-    /// Items that the target nodes evicted during the migration.
-    pub(crate) evicted: u64,
-    /// Items that cannot be migrated.
-    pub(crate) skipped: u64,
-    /// The first key that was skipped, and the reason.
-    pub(crate) first_skipped: Option<(Vec<u8>, String)>,
+/// The items that a listing has found.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Census {
+    pub(super) items: u64,
+    pub(super) orphaned: u64,
+    /// The items that have to be migrated, and their total size in bytes.
+    pub(super) moving: u64,
+    pub(super) size: u64,
 }
 
-pub(crate) fn plan(known: &KnownClients, counts: &MigrationCounts) -> CommandOutput {
-    let count = units::count;
+fn clients(scheme: &Scheme) -> String {
+    names(&PlacementRules {
+        clients: vec![scheme.client],
+        unhashed: scheme.unhashed.clone(),
+    })
+}
+
+pub(super) fn placement(scheme: &Scheme) -> String {
+    format!("clients place keys as: {}", clients(scheme))
+}
+
+fn name(node: &Node) -> String {
+    format!("{}:{}", node.name(), node.port())
+}
+
+fn duration(time: Duration) -> String {
+    units::duration_us(time.as_secs_f64() * 1e6)
+}
+
+pub(super) fn plan(scheme: &Scheme, census: Census) -> CommandOutput {
     let mut text = format!(
-        "{}{} of {} would move, {}\n",
-        known.text(),
-        count(counts.to_migrate),
-        units::counted(counts.items, "item"),
-        units::size(counts.size as f64)
+        "{}\n{} of {} would move, {}\n",
+        placement(scheme),
+        count(census.moving),
+        counted(census.items, "item"),
+        units::size(census.size as f64)
     );
-    if counts.orphaned > 0 {
+    if census.orphaned > 0 {
+        let orphaned = counted(census.orphaned, "item");
         text += &format!(
-            "{} would be deleted first: orphaned by an earlier change of the node list\n",
-            units::counted(counts.orphaned, "item")
+            "{orphaned} would be deleted first: orphaned by an earlier change of the node list\n"
         );
     }
-    if known.certainty != Certainty::Unknown {
-        text +=
-            "the originals of migrated items would be deleted when all clients have the new list\n";
-    }
+    text += "the originals of migrated items would be deleted when all clients have the new list\n";
     let json = json!({
-        "items": counts.items, "moving": counts.to_migrate, "bytes": counts.size, "unused": counts.orphaned,
-        "clients": known.names(), "certain": known.certainty != Certainty::Unknown,
+        "items": census.items, "moving": census.moving, "bytes": census.size, "unused": census.orphaned,
+        "clients": clients(scheme),
     });
     (text, json)
 }
 
-#[derive(Clone, Copy, Eq, PartialEq)]
-pub(crate) enum Cleanup {
-    DryRun,
-    Done,
-}
-
-pub(crate) fn cleaned(
-    known: &KnownClients,
-    counts: &MigrationCounts,
-    cleanup: Cleanup,
-) -> CommandOutput {
-    let dry_run = cleanup == Cleanup::DryRun;
-    let (orphaned, what) = match cleanup {
-        Cleanup::DryRun => (counts.orphaned, "would be deleted"),
-        Cleanup::Done => (counts.removed, "deleted"),
+pub(super) fn cleaned(scheme: &Scheme, census: Census, dry_run: bool) -> CommandOutput {
+    let what = if dry_run {
+        "would be deleted"
+    } else {
+        "deleted"
     };
-    let orphaned_text = units::count(orphaned);
-    let all_text = units::count(counts.items);
     (
-        format!("{orphaned_text} of {all_text} items are orphaned: {what}\n"),
-        json!({ "items": counts.items, "removed": orphaned, "dry_run": dry_run, "clients": known.names() }),
+        format!(
+            "{} of {} items are orphaned: {what}\n",
+            count(census.orphaned),
+            count(census.items)
+        ),
+        json!({ "items": census.items, "removed": census.orphaned, "dry_run": dry_run, "clients": clients(scheme) }),
     )
 }
 
-/// `is_safe` says whether the nodes that have left can be stopped.
-pub(crate) fn moved(
-    known: &KnownClients,
-    counts: &MigrationCounts,
-    old: &NodeList,
-    published: &Published,
+/// `list` is served now. The nodes that have received items have evicted `evicted` others meanwhile.
+pub(super) fn moved(
+    outcome: &Outcome,
+    list: NodeList,
+    evicted: u64,
     took: Duration,
-    is_safe: bool,
 ) -> CommandOutput {
-    let count = units::count;
-    let is_certain = known.certainty != Certainty::Unknown;
-    let migrated = count(counts.migrated);
-    let items = units::counted(counts.items, "item");
-    let time = units::duration_us(took.as_secs_f64() * 1e6);
-    let mut text = if counts.migrated > counts.items {
-        format!("{items} stored in {migrated} new places, for several hashing schemes, in {time}\n")
-    } else {
-        format!("{migrated} of {items} moved in {time}\n")
-    };
-    let mut add = |number: u64, what: &str| {
+    let Outcome { plan, counts, .. } = outcome;
+    let (mut text, mut json) = Published::complete(list).output();
+    if counts.items > 0 {
+        let (copied, items) = (count(counts.copied), counted(counts.items, "item"));
+        text += &format!("{copied} of {items} moved in {}\n", duration(took));
+    }
+    for (number, what) in [
+        (counts.changed, "changes by clients forwarded"),
+        (
+            counts.rejected,
+            "items were lost, because a node had no memory for them",
+        ),
+        (evicted, "items were evicted meanwhile"),
+    ] {
         if number > 0 {
             text += &format!("{} {what}\n", count(number));
         }
-    };
-    add(
-        counts.migrated_again,
-        "migrated again, because clients changed them",
-    );
-    add(
-        counts.conflicts,
-        "keys were changed on two nodes at once: they are deleted, or have the larger number",
-    );
-    add(
-        counts.unsure,
-        "keys were changed during an interruption, and perhaps deleted on another node: they are deleted",
-    );
-    add(
-        counts.cold,
-        "rarely used items were not migrated, because their new node is full",
-    );
-    add(
-        counts.evicted,
-        "items were evicted meanwhile by the nodes that received items",
-    );
-    add(counts.removed, "orphaned keys removed");
-    if let Some((key, cause)) = &counts.first_skipped {
-        let skipped = units::counted(counts.skipped, "item");
-        let key = shown(key);
-        text += &format!("{skipped} cannot move, such as {key}: {cause}\n");
     }
-    if !is_certain {
-        text += "orphaned keys are kept (the hashing scheme is unknown): \
-                 `larder cluster clean --placement CLIENT` deletes them\n";
+    if outcome.has_lost_items {
+        text += "the interruption may have cost moving items, whose keys are then misses\n";
     }
-    if is_safe {
-        let list = &published.node_list;
-        let has_left = |node: &&Node| !list.nodes().contains(node);
-        for node in old.nodes().iter().filter(has_left) {
-            text += &format!("{}:{} can be stopped now\n", node.name(), node.port());
-        }
+    for node in plan
+        .old
+        .nodes()
+        .iter()
+        .filter(|node| !plan.new.nodes().contains(node))
+    {
+        text += &format!("{} can be stopped now\n", name(node));
     }
-    let (summary, mut json) = published.output();
     json["moved"] = json!({
-        "items": counts.items, "copied": counts.migrated, "again": counts.migrated_again, "bytes": counts.size,
-        "conflicts": counts.conflicts, "unsure": counts.unsure, "removed": counts.removed, "cold": counts.cold, "skipped": counts.skipped,
-        "evicted": counts.evicted, "seconds": took.as_secs_f64(), "clients": known.names(), "certain": is_certain,
+        "items": counts.items, "copied": counts.copied, "again": counts.changed, "bytes": counts.size,
+        "skipped": counts.rejected, "evicted": evicted, "interrupted": outcome.has_lost_items,
+        "seconds": took.as_secs_f64(), "clients": clients(&plan.scheme),
     });
-    (summary + &text, json)
-}
-
-/// Describes the state of the cluster after an error has aborted a rebalance. `listed` is the current node list.
-/// `is_paused` says whether replication stays paused until the next command.
-pub(crate) fn stopped(listed: ClientResult<Vec<Node>>, old: &NodeList, is_paused: bool) -> String {
-    let state = match listed {
-        Ok(nodes) if nodes == old.nodes() && is_paused => {
-            "the node list is unchanged, but replication is paused. To resume it, repeat the command, or abandon the \
-             change with `larder cluster clean`"
-        }
-        Ok(nodes) if nodes == old.nodes() => {
-            "the node list is unchanged, and clients notice nothing. Repeat the command to start again, or abandon \
-             the change with `larder cluster clean`"
-        }
-        Ok(_) if is_paused => {
-            "the new node list is published, but orphaned keys remain. Repeat the command to finish it; replication \
-             is paused until then"
-        }
-        Ok(_) => {
-            "the new node list is published, but orphaned keys remain. Repeat the command to finish it"
-        }
-        Err(_) => {
-            "the server does not answer, so the node list is unknown. Repeat the command when it runs, or on another node"
-        }
-    };
-    format!("stopped: {state}")
+    (text, json)
 }
 
 /// What a change of the node list does, such as `adds cache-4:11211`.
-pub(crate) fn change(old: &[Node], new: &[Node]) -> String {
-    let only_in = |one: &[Node], other: &[Node], verb: &str| {
-        let nodes = one.iter().filter(|node| !other.contains(node));
-        let words = nodes.map(|node| format!("{verb} {}:{}", node.name(), node.port()));
-        words.collect::<Vec<_>>()
+pub(super) fn change(plan: &Plan) -> String {
+    let only_in = |one: &NodeList, other: &NodeList, verb: &str| {
+        let nodes = one
+            .nodes()
+            .iter()
+            .filter(|node| !other.nodes().contains(node));
+        nodes
+            .map(|node| format!("{verb} {}", name(node)))
+            .collect::<Vec<_>>()
     };
-    let words = [only_in(old, new, "removes"), only_in(new, old, "adds")];
+    let words = [
+        only_in(&plan.old, &plan.new, "removes"),
+        only_in(&plan.new, &plan.old, "adds"),
+    ];
     words.concat().join(" and ")
+}
+
+/// The chart's resize script looks for some of these words.
+pub(super) fn report(
+    context: &CliContext,
+    event: Event<'_>,
+    declared_in: Option<&str>,
+    refresh: Duration,
+) {
+    let progress = &context.progress;
+    match event {
+        Event::AwaitingOtherCommand => progress.show("waiting until another rebalance has timed out"),
+        Event::AwaitingLateList => progress.show(format!("waiting {} in case its list is on its way", duration(refresh))),
+        Event::AwaitingList(node) => progress.show(format!("waiting until {node} has the new list")),
+        Event::AwaitingClients => progress.show("forwarding changes while clients switch"),
+        Event::Copying(counts) => {
+            let size = units::size(counts.size as f64);
+            progress.show(format!("{} migrated, {size}", counted(counts.copied, "item")));
+        }
+        Event::Finishing(plan) => context.print_status(&format!("finishing an interrupted rebalance, which {}", change(plan))),
+        Event::Abandoning(plan) => context.print_status(&format!("abandoning an unpublished change, which {}", change(plan))),
+        Event::Declare(list) => context.print_status(&node_lists::declaration(declared_in.unwrap_or_default(), list)),
+        Event::Published => {
+            context.print_status(&format!("the new node list is published, clients follow within {}", duration(refresh)));
+        }
+        Event::Failed(node) => context.warn(&format!("{node} does not answer, so its items are lost unless they are replicated")),
+        Event::CannotStoreList(cause) => context.warn(&format!("cannot store the list in etcd, retrying: {cause}")),
+        Event::CannotWatch(cause) => context.warn(&format!("cannot check whether clients have switched, retrying: {cause}")),
+        Event::LinkLost(node, cause) => {
+            context.warn(&format!("lost contact with {node}: {cause}. The keys that move from or to it may become misses"));
+        }
+        Event::LateClient(node, key) => context.warn(&format!(
+            "{}: clients still use the old node list, and request the key {}. Restart them or give them the new list; \
+             their writes are forwarded until then",
+            name(node),
+            shown(key)
+        )),
+    }
+}
+
+pub(super) fn error_of(failure: Failure) -> ClientError {
+    let text = match failure {
+        Failure::Unreachable(node, cause) => format!(
+            "{node} does not answer: {}. Start it first and wait until it is ready, or change only the list with --no-move",
+            cause.0
+        ),
+        Failure::Refused(_, refusal @ Refusal::OtherRebalance) => refusal.to_string(),
+        Failure::Refused(node, refusal @ Refusal::NoStateFile) => {
+            return ClientError::usage(format!("{node}: {refusal}"));
+        }
+        Failure::Refused(node, refusal) => format!("{node}: {refusal}"),
+        Failure::Partitioned(node) => format!(
+            "{node} answers the other nodes, but not this command, so clients may still use it. Stop it, or run the \
+             command where it answers"
+        ),
+        Failure::TooFar(node, time) => format!(
+            "a round trip to {node} takes {}, and clients would wait for several: run this command on a host that is \
+             within {} of all nodes",
+            duration(time),
+            duration(Limits::default().round_trip)
+        ),
+        Failure::NotSaved(node) => format!(
+            "{node} has not saved the rebalance beside its --cluster-state; its log has the cause"
+        ),
+        Failure::FailoverWrites(node) => {
+            format!(
+                "clients have just failed over to {node}; repeat the command when replication has caught up"
+            )
+        }
+        Failure::Missed(nodes) => return node_lists::missed(&nodes),
+        Failure::Superseded => {
+            "another client has changed the node list meanwhile; repeat the command".to_owned()
+        }
+        Failure::Interrupted => return ClientError::Interrupted,
+    };
+    ClientError::refused(text)
+}
+
+/// Describes the state of the cluster after a rebalance has stopped.
+pub(super) const fn stopped(is_published: bool) -> &'static str {
+    match is_published {
+        true => {
+            "stopped: the new node list is published. Until you repeat the command, clients with the old list cannot \
+             write the keys that have moved"
+        }
+        false => {
+            "stopped: the node list is unchanged, and clients notice nothing. Repeat the command to start again, or \
+             abandon the change with `larder cluster clean`"
+        }
+    }
 }

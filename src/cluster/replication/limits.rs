@@ -106,8 +106,7 @@ pub struct Limits {
     pub scan_delay: Duration,
     /// The shortest time between two refills of prefixes that were flushed on the replica node.
     pub refill_interval: Duration,
-    /// How long replication stays paused after a rebalance was last seen. A flush can delete the lock item of a running
-    /// rebalance, which takes up to 10 seconds to store it again.
+    /// How long replication stays paused after a rebalance was last seen.
     pub pause: Duration,
     /// How long a standby that has started without a copy refuses clients. It is `None` without persistence, because
     /// the primary then has nothing to come back with.
@@ -145,7 +144,7 @@ impl Limits {
             replica_age: Duration::from_secs(600),
             scan_delay: Duration::from_millis(20),
             refill_interval: Duration::from_secs(10),
-            pause: Duration::from_secs(12),
+            pause: Duration::from_millis(500),
             reboot_wait: None,
             has_snapshot_interval: false,
             #[cfg(any(test, feature = "testing"))]

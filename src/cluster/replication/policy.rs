@@ -229,8 +229,6 @@ pub enum Safeguard {
     Settling,
     /// Replicas are dropped after their primary has been unreachable for a long time.
     Aging,
-    /// Replication pauses during a rebalance.
-    Pause,
     /// The replicas of running primaries are dropped before a rebalance, and when the node list changes.
     Ending,
 }

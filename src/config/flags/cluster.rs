@@ -130,9 +130,9 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "cluster-state",
         help: "File that stores the node list and its version. After a restart the list is \
-               available immediately, even if its source does not respond. Without another source, \
-               `larder cluster join` needs this file. Under systemd, it then defaults to `cluster` in the unit's \
-               StateDirectory=, such as /var/lib/larder/cluster.",
+               available immediately, even if its source does not respond. `larder cluster join`, `leave` and \
+               `replace` need it, and a node keeps the state of a rebalance beside it, in FILE.shares. Under systemd, \
+               it defaults to `cluster` in the unit's StateDirectory=, such as /var/lib/larder/cluster, except in a pair.",
         ..text!("FILE", cluster.state_file)
     },
     Setting {

@@ -7,7 +7,7 @@ use crate::diagnosis::fix::FixSetting::Etcd;
 use crate::diagnosis::fix::fix;
 use crate::diagnosis::metrics::cluster::{ClusterMetrics, NodeMetrics};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
-use crate::report::units::count;
+use crate::report::units::{count, duration_us};
 use crate::util::host_port;
 
 /// Maximum number of nodes or clients that one diagnosis names.
@@ -17,6 +17,7 @@ pub(super) fn cluster(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let cluster = &metrics.cluster;
     let diagnoses_before = out.diagnoses.len();
     report_refusal(cluster, out);
+    report_rebalance(cluster, out);
     report_unreachable_nodes(cluster, out);
     report_node_list(cluster, out);
     report_misrouting(cluster, out);
@@ -64,6 +65,18 @@ fn report_refusal(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
         report! { out, Warning; "{refused} replicated writes were refused, because their nodes have no address yet";
         "the items would be lost when those nodes start; the refusals end ten minutes after this node's start at the latest";
         "start the nodes that have no address in `larder cluster nodes`, and make sure that their names resolve" }
+    }
+}
+
+fn report_rebalance(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
+    let fix = "repeat the interrupted `larder cluster` command, or run `larder cluster clean`";
+    if let Some(closed_s) = cluster.rebalance_closed_s {
+        let time = duration_us(closed_s as f64 * 1e6);
+        report! { out, Critical; "an interrupted rebalance has kept the moving keys closed on this node for {time}";
+        "clients that ask this node for them get misses, and their writes fail"; fix }
+    } else if cluster.rebalance.as_deref() == Some("interrupted") {
+        report! { out, Warning; "a rebalance was interrupted before its node list reached this node";
+        "if that list arrives or this node restarts, the moving keys become misses, and writes to them fail for a while"; fix }
     }
 }
 

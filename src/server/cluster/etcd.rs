@@ -8,12 +8,12 @@
 //! exits and remains listed.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use super::etcd_client::{EtcdClient, EtcdError, EtcdValue, Renewal, Transaction, delete, put};
+use super::flush_stale_items;
 use super::node_source::NodeSource;
 use super::node_source::StillListed;
 use super::served_list::ServedList;
@@ -390,18 +390,6 @@ impl EtcdList {
             }
         });
         endpoint.set_states(states.collect());
-    }
-}
-
-/// Flushes this node alone. Unlike `flush_all`, this works with `-F`, cancels no delayed flush, and is not passed on by
-/// replication or a rebalance, for which it would delete current items on other nodes.
-fn flush_stale_items(shared: &Shared) {
-    let count = shared.store.totals().curr_items;
-    if count > 0 {
-        log::warn!(
-            "cluster: this node was removed from the list, flushing its stale items before it rejoins  items={count}"
-        );
-        shared.store.flush_where(&[], None, Arc::new(|_, _| true));
     }
 }
 

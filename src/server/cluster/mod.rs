@@ -13,7 +13,7 @@
 //!
 //! `served_list.rs` publishes the list and writes the state file. `node_lists.rs` fetches the lists that other nodes
 //! serve, and `watched_file.rs` rereads a file that changes. `monitor/` probes the other nodes and watches how clients
-//! route keys. Start reading at `ListUpdater::run`.
+//! route keys. `shares.rs` has the thread and the file of a rebalance. Start reading at `ListUpdater::run`.
 //!
 //! To add a source, implement [`NodeSource`], and create it in `ListUpdater::open` from a new variant of
 //! `ClusterSource`. If the source opens connections, also add it to `check_cluster` in `config/validate.rs`. Its `poll`
@@ -29,6 +29,7 @@ mod monitor;
 mod node_lists;
 mod node_source;
 mod served_list;
+mod shares;
 mod stored_list;
 mod watched_file;
 
@@ -54,6 +55,7 @@ use file_source::FileSource;
 use node_source::StillListed;
 use node_source::{CHECK_INTERVAL, NodeSource};
 use served_list::ServedList;
+pub(super) use shares::SharesFile;
 use stored_list::StoredList;
 use watched_file::WatchedFile;
 
@@ -83,6 +85,22 @@ impl ClusterEditor for ListForwarder {
     fn declare(&self, change: &Arc<ListChange>) -> bool {
         let message = ClusterMessage::SetList(Arc::clone(change));
         self.0.try_send(message).is_ok()
+    }
+}
+
+/// Flushes this node alone. Unlike `flush_all`, this works with `-F`, cancels no delayed flush, and is not passed on by
+/// replication or a rebalance, for which it would delete current items on other nodes.
+fn drop_all_items(shared: &Shared) {
+    shared.store.flush_where(&[], None, Arc::new(|_, _| true));
+}
+
+fn flush_stale_items(shared: &Shared) {
+    let count = shared.store.totals().curr_items;
+    if count > 0 {
+        log::warn!(
+            "cluster: this node was removed from the list, flushing its stale items  items={count}"
+        );
+        drop_all_items(shared);
     }
 }
 
@@ -226,6 +244,21 @@ impl ListUpdater {
             }
         }
         ControlFlow::Continue(())
+    }
+
+    /// Drops the loaded items of a node that was removed from the list while it was down, because clients have changed
+    /// its keys elsewhere. Must be called after [`Self::await_list`].
+    pub(super) fn check_membership(&self, shared: &Shared) {
+        let is_in = |list: &NodeList| {
+            list.nodes()
+                .iter()
+                .any(|node| shared.endpoint.is_this_node(node))
+        };
+        if self.list.at_shutdown.as_ref().is_some_and(is_in)
+            && !self.list.last.as_ref().is_none_or(is_in)
+        {
+            flush_stale_items(shared);
+        }
     }
 
     pub(super) fn start(self, shared: &Arc<Shared>) -> Result<ClusterThread, StartError> {

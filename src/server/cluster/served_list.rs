@@ -26,6 +26,8 @@ pub(super) fn check_is_writable(config: &ClusterConfig) -> Result<(), StartError
 pub(super) struct ServedList {
     /// The most recent list, from either the state file or the source.
     pub(super) last: Option<NodeList>,
+    /// The list that the state file had at startup.
+    pub(super) at_shutdown: Option<NodeList>,
     /// The state file was written by a node of the same cluster in etcd.
     pub(super) has_state_of_cluster: bool,
     /// The state file. `None` without `--cluster-state`.
@@ -39,6 +41,7 @@ impl ServedList {
     pub(super) fn open(config: &ClusterConfig) -> Result<Self, StartError> {
         let mut list = Self {
             last: None,
+            at_shutdown: None,
             has_state_of_cluster: false,
             path: config.state_file.clone(),
             cluster: match config.source() {
@@ -69,6 +72,7 @@ impl ServedList {
                     return Err(StartError::file(OPTION, path, cause));
                 }
                 self.has_state_of_cluster = !cluster.is_empty() && cluster == self.cluster;
+                self.at_shutdown = Some(last.clone());
                 self.last = Some(last);
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! The `backdate` command, with which a rebalance gives a migrated item its earlier idle time.
+//! The `backdate` command, with which a program that copies items gives each its earlier idle time.
 
 use crate::protocol::key::DecodedKey;
 use crate::protocol::text::reply;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use super::legacy_cluster_item::push_packet;
 use crate::cluster::ListChange;
 use crate::cluster::config_endpoint::{CLUSTER_KEY, Refused};
-use crate::cluster::own_keys::{NODE_CHANGE, NODE_CHANGE_OWNER};
 use crate::limits::CONFIG_CHANGE_MAX_S;
 use crate::protocol::ProtocolError;
 use crate::protocol::ReplyFormat;
@@ -89,10 +88,9 @@ impl ConfigSet {
             return ctx.fail(ProtocolError::BadDataChunk);
         };
         ctx.counters().cmd_config_set.add(1);
-        if ctx.shared().pair().is_some() && (key == CLUSTER_KEY || key.starts_with(NODE_CHANGE)) {
+        if ctx.shared().pair().is_some() && key == CLUSTER_KEY {
             return refuse_in_pair(ctx, self.format);
         }
-        session.is_coordinator |= key == NODE_CHANGE_OWNER;
         let stored = ctx
             .shared()
             .endpoint
@@ -306,7 +304,6 @@ mod tests {
             "config get cluster\r\n",
             "config set cluster 0 10\r\n2\na||11211\r\n",
             "config delete cluster\r\n",
-            "config set larder:node-change 0 1\r\nx\r\n",
             "get AmazonElastiCache:cluster\r\n",
             "mg AmazonElastiCache:cluster v\r\n",
         ] {

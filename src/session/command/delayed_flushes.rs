@@ -65,6 +65,21 @@ impl DelayedFlushes {
         self.first_ns.store(pending.first_ns(), Ordering::Relaxed);
     }
 
+    /// The uptime at which each pending flush is due. The empty prefix stands for all keys.
+    pub(in crate::session) fn deadlines(&self) -> HashMap<Arc<[u8]>, Duration> {
+        if self.is_empty() {
+            return HashMap::new();
+        }
+        let pending = self.pending.lock();
+        let deadline = |(prefix, at_ns): (&Prefix, &u64)| {
+            (
+                prefix.clone().unwrap_or_default(),
+                Duration::from_nanos(*at_ns),
+            )
+        };
+        pending.by_prefix.iter().map(deadline).collect()
+    }
+
     /// Calls `flush` for each prefix that is due. Other workers block until those items are flushed.
     pub(in crate::session) fn run_due(&self, uptime: Duration, flush: impl Fn(Option<&[u8]>)) {
         let uptime_ns = nanoseconds(uptime);

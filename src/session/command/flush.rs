@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::cluster::rebalance::Host;
 use crate::protocol::admin::streams;
 use crate::protocol::request::CommandName;
 use crate::protocol::watch_log;
@@ -31,7 +32,9 @@ impl Shared {
         if !self.delayed_flushes.is_empty() && !self.clock.is_paused() {
             let run = |prefix: Option<&[u8]>| {
                 let flush = || self.store.run_pending_flush(prefix, now);
-                self.run_delayed_flush(prefix.unwrap_or_default(), flush);
+                let prefix = prefix.unwrap_or_default();
+                (self.rebalance.shares)
+                    .flush(prefix, || (self.run_delayed_flush(prefix, flush), true));
             };
             self.delayed_flushes.run_due(self.clock.uptime(), run);
         }
@@ -41,12 +44,16 @@ impl Shared {
     pub fn flush(&self, flush: &FlushRequest<'_>, now: Now) -> Result<(), PrefixLimit> {
         let at_s = flush.at_uptime_s;
         let prefix = flush.prefix.unwrap_or_default();
-        self.flush_and_replicate(prefix, at_s, || match flush.prefix {
+        let flush_store = || match flush.prefix {
             Some(prefix) => self.store.flush_prefix(prefix, at_s, now),
             None => {
                 self.store.flush(at_s, now);
                 Ok(())
             }
+        };
+        self.rebalance.shares.flush(prefix, || {
+            let result = self.flush_and_replicate(prefix, at_s, flush_store);
+            (result, result.is_ok() && at_s.is_none())
         })?;
         let client = match flush.connection {
             0 => String::new(),
@@ -68,9 +75,9 @@ impl Shared {
             }
         };
         let at_uptime = match (flush.at_uptime, at_s) {
-            // The store runs a flush at a full second by itself, but replication must learn of it before the next
+            // The store runs a flush at a full second by itself, but other nodes must learn of it before the next
             // write.
-            (None, Some(at_s)) if self.replication().is_some() => {
+            (None, Some(at_s)) if self.replication().is_some() || self.has_state_file() => {
                 Some(Duration::from_secs(at_s.into()))
             }
             (at_uptime, _) => at_uptime,

@@ -12,11 +12,9 @@ use super::forming::Forming;
 use super::pair::PairSlot;
 use crate::cluster::Node;
 use crate::cluster::replication::Replication;
+use crate::session::transfer::fills::Fills;
 use crate::session::write::prefix_filter::PrefixFilter;
-use crate::store::{BulkLoad, LoadSource, ScanCursor};
-
-/// Background compression keeps up with plain fills while they are at most this fraction of the dense ones.
-const PLAIN_FILL_SHARE: u64 = 8;
+use crate::store::ScanCursor;
 
 /// The Unix time at which each delayed flush is due, by prefix. The store limits the number of delayed flushes.
 pub(crate) type DueFlushes = HashMap<Vec<u8>, i64>;
@@ -30,8 +28,7 @@ pub struct ReplicationSlot {
     pub(super) node: OnceLock<NodeReplication>,
     pub(super) pair: PairSlot,
     pub(super) forming: Forming,
-    /// Each large message that is being received holds a clone of this `Arc`, so its reference count tracks how many
-    /// there are.
+    /// Counts the large messages that are being received, see `transfer/message.rs`.
     pub(super) uploads: Arc<()>,
 }
 
@@ -51,13 +48,7 @@ pub(crate) struct NodeReplication {
     /// Indexed by worker and by position in that worker's connection table, which bounds the size. The entry of a
     /// closed connection causes at most a spurious wake-up.
     pub(super) held: Mutex<HashMap<(usize, usize), HeldRequest>>,
-    /// Fills arrive faster than the maintenance thread compresses, so they are stored as a bulk load.
-    pub(super) fills: BulkLoad,
-    /// Bytes of plain fills that have been stored since [`Self::announce_fills`].
-    pub(super) fill_size: AtomicU64,
-    /// The same for those that are as dense as on the peer, and so need no further work.
-    dense_fill_size: AtomicU64,
-    has_logged_invalid_value: AtomicBool,
+    pub(super) fills: Fills,
     /// The store holds the state for periodic snapshots.
     pub(super) has_periodic_state: AtomicBool,
     /// The snapshot on disk has changes that must not be sent again after a crash.
@@ -80,10 +71,7 @@ impl NodeReplication {
             skipped: AtomicU64::new(0),
             due_flushes: Mutex::new(due_flushes),
             held: Mutex::default(),
-            fills: BulkLoad::new(LoadSource::Transfer),
-            fill_size: AtomicU64::new(0),
-            dense_fill_size: AtomicU64::new(0),
-            has_logged_invalid_value: AtomicBool::new(false),
+            fills: Fills::default(),
             has_periodic_state: AtomicBool::new(false),
             needs_snapshot: AtomicBool::new(needs_snapshot),
             memory_limit: AtomicU64::new(u64::MAX),
@@ -94,33 +82,5 @@ impl NodeReplication {
     /// The number of values that were not replicated because they were too large or on flash.
     pub(crate) fn skipped_count(&self) -> u64 {
         self.skipped.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn count_dense_fill(&self, size: usize) {
-        self.dense_fill_size
-            .fetch_add(size as u64, Ordering::Relaxed);
-    }
-
-    pub(super) fn report_invalid_value(&self) {
-        if !self.has_logged_invalid_value.swap(true, Ordering::Relaxed) {
-            log::error!(
-                "replication: a peer has sent a damaged value, so its key was deleted; `invalid_peer_values` in `stats \
-                 larder` counts further ones"
-            );
-        }
-    }
-
-    /// Announces the next batch of fills to the bulk load, assuming that it is as large as the last one. Returns false
-    /// if next to no plain fills have arrived.
-    ///
-    /// Room is made between batches because the engine holds its locks while it stores a batch.
-    pub(super) fn announce_fills(&self) -> bool {
-        let size = self.fill_size.swap(0, Ordering::Relaxed);
-        let dense_size = self.dense_fill_size.swap(0, Ordering::Relaxed);
-        let is_load = size > dense_size / PLAIN_FILL_SHARE;
-        if is_load {
-            self.fills.announce(size + dense_size);
-        }
-        is_load
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::cluster::config_endpoint::{ConfigView, NodeHealth, NodeState};
 use crate::cluster::misrouting::MisroutingClient;
+use crate::cluster::rebalance::Summary;
 use crate::cluster::replication::Refusal;
 use crate::cluster::{Node, NodeLoad};
 use crate::diagnosis::metrics::cluster::{
@@ -39,6 +40,7 @@ pub(crate) struct ClusterReport {
     pub(crate) source: &'static str,
     pub(crate) source_error: Option<Arc<String>>,
     is_volatile: bool,
+    rebalance: Option<Summary>,
     refusal: Option<Refusal>,
     refused_writes: Option<u64>,
     pub(crate) version: u32,
@@ -91,6 +93,7 @@ impl ClusterReport {
             source: endpoint.source(),
             source_error: endpoint.trouble(),
             is_volatile: shared.settings.at_startup().cluster.has_volatile_list(),
+            rebalance: shared.rebalance.shares.summary(shared.clock.uptime()),
             refusal: shared.refusal(),
             refused_writes: shared.premature_count(),
             version: view.version(),
@@ -136,6 +139,15 @@ impl ClusterReport {
             source: self.source.to_owned(),
             source_error: self.source_error.as_deref().cloned(),
             volatile_list: self.is_volatile.then_some(1),
+            rebalance: self.rebalance.map(|it| {
+                if it.is_running {
+                    "running"
+                } else {
+                    "interrupted"
+                }
+                .to_owned()
+            }),
+            rebalance_closed_s: self.rebalance.and_then(|it| Some(it.closed_for?.as_secs())),
             refusal: self.refusal,
             refused_writes: self.refused_writes,
             node_count: self.view.nodes().len() as u64,

@@ -229,6 +229,14 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "1 if a restart would lose the node list, because it has neither a source nor `--cluster-state`; otherwise absent",
             ),
             (
+                "rebalance",
+                "`running` while this node takes part in a rebalance, `interrupted` if the command has stopped before its end; otherwise absent",
+            ),
+            (
+                "rebalance_closed_s",
+                "seconds for which an interrupted rebalance has made this node refuse writes to its moving keys; otherwise absent",
+            ),
+            (
                 "refusal",
                 "why this node [resets the connections of clients](failover.md#nodes-that-refuse-clients): `fenced`, `denied`, `awaits-primary` or `keeps-own-items`; absent while it serves",
             ),

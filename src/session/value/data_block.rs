@@ -206,7 +206,7 @@ impl PendingHead {
     }
 
     /// Calls `visit` with the request, its key and its operation.
-    pub(super) fn with_request<R>(
+    pub(in crate::session) fn with_request<R>(
         &self,
         ctx: &mut RequestContext<'_>,
         visit: impl FnOnce(&mut RequestContext<'_>, &KeyRequest<'_>, &HashedKey<'_>, &Put) -> R,

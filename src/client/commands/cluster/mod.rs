@@ -9,6 +9,7 @@ mod node_argument;
 mod promote;
 
 use std::fmt::Write;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -21,7 +22,9 @@ use crate::client::pair::PairStats;
 use crate::client::rebalance;
 use crate::client::rebalance::{RebalanceArgs, Resumed};
 use crate::client::refusing_node::RefusingNode;
-use crate::client::{CliContext, ClientConnection, ClientError, ClientResult, CommandOutput};
+use crate::client::{
+    CliContext, ClientConnection, ClientError, ClientResult, CommandOutput, seconds,
+};
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
 use crate::protocol::ProtocolError;
@@ -35,23 +38,18 @@ const CHANGE_ATTEMPTS: usize = 10;
 macro_rules! rebalance_help {
     () => {
         "\
-The affected keys are migrated first, then the list changes, then the originals are deleted. While some clients still \
-use the old list, writes are forwarded between a key's old and new node within 10 to 20 ms. Any items that a new node \
-already holds are deleted.
+The affected keys are migrated first, then the list changes, then the originals are deleted. While clients use both \
+lists, a key's old and new node take turns in accepting writes. Any items that a new node already holds are deleted.
+
+All nodes need this release and --cluster-state, and must be running, except for one that is removed. With --copies, \
+`leave` and `replace` keep the replicated items of that node. Run the command within 10 ms of all nodes.
 
 The hashing scheme is detected from requests for 300 different keys within three seconds, or else from the stored \
-keys. If these fit several schemes, items are migrated for all of them if there is room. Otherwise the command asks \
-for --placement. A rebalance can be interrupted and repeated at any time. With --copies, `leave` and `replace` keep \
-the replicated items of a node that is down.
+keys. If that is not conclusive, the command asks for --placement. It stops if the requests contradict that option \
+or, without traffic, if more than 40% of the stored keys are on the wrong node for it.
 
-The exit code is 1 if a node did not get the list, or if a short sample of requests after --refresh shows clients \
-with the old list. Fix the cause, and repeat the command. Replication stays paused while such clients remain.
-
-The command stops if the requests contradict --placement or, without traffic, if more than 40% of the stored keys are \
-on the wrong node for it. If an earlier change left orphaned keys, that limit does not apply, but the command \
-stops if another scheme clearly fits better. It skips and reports the items that the new node rejects, and \
-binary keys above 186 bytes. \
-Only one rebalance runs at a time, and a command that is suspended for more than 10 seconds loses its lock.
+After --refresh, the command keeps running for as long as it sees clients with the old list. Ctrl-C stops it without \
+losing items, and Ctrl-Z waits until it has ended. Repeat an interrupted command, or run `larder cluster clean`.
 
 "
     };
@@ -68,13 +66,13 @@ pub(crate) enum ClusterCommand {
     /// Print the node on which a client stores a key
     #[command(after_help = owner_help())]
     Owner(Owner),
-    /// Add a node or change its address, and migrate its keys to it
+    /// Add nodes or change their addresses, and migrate their keys to them
     #[command(after_help = concat!(rebalance_help!(), "Example:\n  larder cluster join '127.0.0.1|127.0.0.1|11299'"))]
     Join {
-        /// The node, as clients will see it. HOST:PORT is accepted too, and is resolved on this host, but never
+        /// The nodes, as clients will see them. HOST:PORT is accepted too, and is resolved on this host, but never
         /// changes an existing entry
-        #[arg(value_name = "NAME|IP|PORT")]
-        node: NodeArgument,
+        #[arg(value_name = "NAME|IP|PORT", required = true)]
+        nodes: Vec<NodeArgument>,
         #[command(flatten)]
         options: RebalanceArgs,
     },
@@ -108,7 +106,8 @@ pub(crate) enum ClusterCommand {
 Changing the node list without key migration leaves orphaned keys behind. After the next change, clients could read \
 them as stale values.
 
-An interrupted rebalance is finished if a node serves its list. Otherwise its migrated items are deleted.
+If a rebalance was interrupted, this command only ends it: it finishes the change if a node serves its list, and \
+otherwise abandons it.
 
 The hashing scheme is detected from client requests or stored keys. If neither shows it, name it with --placement.
 
@@ -119,6 +118,9 @@ Examples:
         /// Count the orphaned keys, and delete nothing
         #[arg(long)]
         dry_run: bool,
+        /// Time within which a new node list reaches all nodes and clients [default: 90]
+        #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+        refresh: Option<Duration>,
     },
     /// Promote a standby whose primary is gone, so that a restart keeps its items
     #[command(after_help = "\
@@ -181,12 +183,18 @@ pub(crate) fn run(context: &CliContext, command: &ClusterCommand) -> ClientResul
     match command {
         ClusterCommand::Nodes => nodes(context),
         ClusterCommand::Owner(options) => owner(context, options),
-        ClusterCommand::Join { node, options } => change(context, options, |_, nodes, resumed| {
-            let node = node.entry(nodes)?;
-            let is_done = resumed == Resumed::Yes && nodes.contains(&node);
-            // The node may already be listed under another address.
-            nodes.retain(|other| !other.is_same_node(&node));
-            nodes.push(node);
+        ClusterCommand::Join {
+            nodes: added,
+            options,
+        } => change(context, options, |_, nodes, resumed| {
+            let mut is_done = resumed == Resumed::Yes;
+            for node in added {
+                let node = node.entry(nodes)?;
+                is_done &= nodes.contains(&node);
+                // The node may already be listed under another address.
+                nodes.retain(|other| !other.is_same_node(&node));
+                nodes.push(node);
+            }
             Ok(if is_done {
                 ListEdit::AlreadyApplied
             } else {
@@ -222,7 +230,7 @@ pub(crate) fn run(context: &CliContext, command: &ClusterCommand) -> ClientResul
             }
             Ok(ListEdit::Apply)
         }),
-        ClusterCommand::Clean { dry_run } => rebalance::clean(context, *dry_run),
+        ClusterCommand::Clean { dry_run, refresh } => rebalance::clean(context, *dry_run, *refresh),
         ClusterCommand::Promote => promote::run(context),
         ClusterCommand::Dev(options) => dev::run(context, options),
     }

@@ -48,7 +48,6 @@ fn a_rebalance_keeps_and_lists_the_replicas_of_a_recovering_primary() {
     for (key, value) in values.into_iter().enumerate() {
         cluster.expect_on_both(key, (key != 19).then_some(value));
     }
-    assert_eq!(cluster.nodes[0].store.ended_rebalance_count.get(), 1);
     cluster.verdict().unwrap();
 }
 

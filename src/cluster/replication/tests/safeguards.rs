@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::super::message::{ChangeEvidence, Content, Entry};
 use super::super::policy::ModeRule;
-use super::super::{Change, FileKind, Items, Limits, Safeguard};
+use super::super::{FileKind, Limits, Safeguard};
 use super::chaos::Chaos;
 use super::cluster::{Cluster, Exit, small_limits};
 use super::network::Fate;
@@ -218,29 +218,6 @@ fn replicas_age_once_their_primary_is_away_and_no_client_uses_them() {
         cluster.converge();
         cluster.expect_on_both(0, Some(replicated));
         cluster.expect_on_both(1, Some(written));
-    });
-}
-
-#[test]
-fn the_deletions_of_a_rebalance_do_not_reach_the_primary() {
-    assert_needs(Safeguard::Pause, |cluster| {
-        let value = cluster.set(0, 0);
-        cluster.converge();
-        // The rebalance is over before maintenance has noticed it.
-        let node = &cluster.nodes[1];
-        let key = &cluster.layout.keys[0];
-        node.store.is_rebalancing.set(true);
-        if node.engine().is_paused_replica(key, &node.store) {
-            node.store.delete(key);
-        } else {
-            node.change(key, Change::Deleted, |store| {
-                store.delete(key);
-                Some(Change::Deleted)
-            });
-        }
-        node.store.is_rebalancing.set(false);
-        cluster.converge();
-        cluster.expect_on_both(0, Some(value));
     });
 }
 

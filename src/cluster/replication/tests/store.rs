@@ -49,7 +49,7 @@ pub(super) struct MapStore {
     pub(super) clock_step_ms: Cell<u64>,
     pub(super) delayed_flushes: RefCell<Vec<DelayedFlush>>,
     pub(super) is_rebalancing: Cell<bool>,
-    /// The old list in the record of a rebalance.
+    /// The old list of a rebalance.
     pub(super) rebalanced_list: RefCell<Vec<Node>>,
     pub(super) is_flush_table_full: Cell<bool>,
     /// The number of scans that have started.
@@ -61,7 +61,6 @@ pub(super) struct MapStore {
     pub(super) read_at: RefCell<BTreeMap<Vec<u8>, Duration>>,
     /// Bytes that are appended to each value that is read.
     pub(super) padding: Cell<usize>,
-    pub(super) ended_rebalance_count: Cell<usize>,
     /// By their text, which is one byte.
     pub(super) dictionaries: RefCell<BTreeMap<u8, Dictionary>>,
     /// The writes of compressed values.
@@ -286,11 +285,6 @@ impl Items for MapStore {
 
     fn is_rebalancing_from(&self, nodes: &[Node]) -> bool {
         *self.rebalanced_list.borrow() == nodes
-    }
-
-    fn end_rebalance(&self) {
-        let count = &self.ended_rebalance_count;
-        count.set(count.get() + 1);
     }
 
     fn now(&self) -> Duration {

@@ -45,7 +45,9 @@ impl Connection {
             spare_memory.socket_buffer_size(),
         ) {
             (CommandName::Nothing, _) => return,
-            (CommandName::Replicate, _) | (_, None) => socket_buffers::lift_caps(&self.stream),
+            (CommandName::Move | CommandName::Replicate, _) | (_, None) => {
+                socket_buffers::lift_caps(&self.stream)
+            }
             (_, Some(size)) => socket_buffers::cap_input(&self.stream, size),
         }
         self.socket_cap = SocketCap::Settled;

@@ -12,7 +12,7 @@ use crate::cluster::placement::{Client, Placement};
 use crate::cluster::replication::{CopyState, Failure, ScanStep};
 use crate::cluster::{ConfigEndpoint, Node, NodeList};
 use crate::config::Config;
-use crate::protocol::text::replication;
+use crate::protocol::text::messages;
 use crate::session::testing::TestServer;
 
 /// Simulated time between two requests of a primary.
@@ -88,12 +88,12 @@ fn send_requests(primary: &TestServer, peer: Option<&TestServer>) {
         };
         let reply = peer.map(|peer| {
             let mut bytes = Vec::new();
-            replication::replicate_request(&mut bytes, &postcard::to_allocvec(&request).unwrap());
+            messages::replicate_request(&mut bytes, &postcard::to_allocvec(&request).unwrap());
             let mut client = peer.client(2);
             let parts = bytes.chunks(10_000);
             let reply: Vec<u8> = parts.flat_map(|part| client.send(part)).collect();
             let (line, block) = reply.split_at(memchr::memchr(b'\n', &reply).unwrap() + 1);
-            let size = replication::replicate_reply_size(line).unwrap();
+            let size = messages::replicate_reply_size(line).unwrap();
             postcard::from_bytes(&block[..size]).unwrap()
         });
         shared.take_replication_reply(&link, &request, reply.ok_or(Failure::Silence));

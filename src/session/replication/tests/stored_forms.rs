@@ -122,6 +122,6 @@ fn only_values_that_the_peer_has_not_tried_to_compress_start_a_bulk_load() {
             shared.read(first_key().as_bytes()).unwrap().data,
             value.data
         );
-        assert_eq!(shared.replication().unwrap().announce_fills(), is_load);
+        assert_eq!(shared.replication().unwrap().fills.announce(), is_load);
     }
 }

@@ -1,0 +1,436 @@
+//! The shares of one rebalance on one node, and the transitions that follow from its list and its clock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use super::{Host, LinkId, Summary};
+use crate::NodeList;
+use crate::own_keys::is_own_key;
+use crate::rebalance::limits::{Limits, Safeguard};
+use crate::rebalance::message::{ChangeStatus, Ending, SavedChange, Unlink};
+use crate::rebalance::plan::{Listed, NodeIndex, Plan, Routes, ShareId, Side};
+use crate::rebalance::share::{Access, Admission, Changes, Share, State};
+
+/// Keeps sums of times from overflowing.
+const TAKEOVER_MAX: Duration = Duration::from_secs(1 << 32);
+
+/// The routes, as one node sees them.
+#[derive(Debug)]
+pub(super) struct View {
+    pub(super) routes: Routes,
+    pub(super) own: NodeIndex,
+}
+
+impl View {
+    pub(super) fn new(plan: Plan, own: NodeIndex) -> Self {
+        let routes = Routes::new(plan);
+        Self { routes, own }
+    }
+
+    pub(super) fn share_of(&self, key: &[u8]) -> Option<ShareId> {
+        self.routes
+            .share_of(key, self.own)
+            .filter(|_| !is_own_key(key))
+    }
+
+    /// Flushes the keys of one share that have a prefix.
+    pub(super) fn flush(self: &Arc<Self>, id: ShareId, prefix: &[u8], host: &impl Host) {
+        let view = Arc::clone(self);
+        let position = (id.source * self.routes.nodes.len() + id.target) as u64;
+        let group = self.routes.plan.attempt.wrapping_add(position);
+        let filter = move |key: &[u8], _| view.share_of(key) == Some(id);
+        host.flush_where(prefix, Some(group), Arc::new(filter));
+    }
+
+    /// Applies the deferred changes of a share to this node's items.
+    pub(super) fn delete(self: &Arc<Self>, id: ShareId, changes: &Changes, host: &impl Host) {
+        for prefix in &changes.flushes {
+            self.flush(id, prefix, host);
+        }
+        for key in &changes.keys {
+            host.delete(key);
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Link {
+    pub(super) id: LinkId,
+    pub(super) epoch_s: i64,
+    pub(super) heard_at: Duration,
+    /// The first exchange has arrived.
+    pub(super) is_started: bool,
+}
+
+impl Link {
+    pub(super) const fn new(id: LinkId, epoch_s: i64, heard_at: Duration) -> Self {
+        Self {
+            id,
+            epoch_s,
+            heard_at,
+            is_started: false,
+        }
+    }
+
+    pub(super) fn is_silent(&self, now: Duration, limits: &Limits) -> bool {
+        now > self.heard_at + limits.silence
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Change {
+    pub(super) view: Arc<View>,
+    /// The version of the node's list when the change began. A new node may have any list until then.
+    opened_version: u32,
+    pub(super) listed: Listed,
+    /// When the node got the new list, or was told that it is coming.
+    published_at: Option<Duration>,
+    /// The last time that the link was lost, or that `listed` or `published_at` changed.
+    changed_at: Duration,
+    pub(super) link: Option<Link>,
+    /// A share that the node has got for good is removed.
+    pub(super) shares: BTreeMap<ShareId, Share>,
+    pub(super) has_paused_replication: bool,
+    /// The change only remains until replication has resumed.
+    pub(super) has_ended: bool,
+}
+
+impl Change {
+    pub(super) fn closed(
+        view: View,
+        opened_version: u32,
+        shares: &[ShareId],
+        now: Duration,
+    ) -> Self {
+        let closed = |id: &ShareId| (*id, Share::new(State::Closed { since: now }, 0));
+        Self {
+            view: Arc::new(view),
+            opened_version,
+            listed: Listed::Old,
+            published_at: None,
+            changed_at: now,
+            link: None,
+            shares: shares.iter().map(closed).collect(),
+            has_paused_replication: true,
+            has_ended: false,
+        }
+    }
+
+    /// A source stays closed if an earlier attempt has left it so, because that attempt's target may have the turn.
+    pub(super) fn open(
+        view: View,
+        opened_version: u32,
+        link: Link,
+        earlier: Option<&Self>,
+        limits: &Limits,
+    ) -> Self {
+        let own = view.own;
+        let is_own = |id: &ShareId| id.source == own || id.target == own;
+        let ids: Vec<_> = view.routes.shares().filter(is_own).collect();
+        let mut change = Self::closed(view, opened_version, &[], link.heard_at);
+        change.link = Some(link);
+        for &id in &ids {
+            let earlier = earlier.and_then(|it| it.shares.get(&id));
+            let state = if id.source == own && earlier.is_none_or(|it| !it.state.is_closed()) {
+                State::Alone
+            } else {
+                State::Closed {
+                    since: link.heard_at,
+                }
+            };
+            // With consistent hashing, about one in as many shares as the node has is not empty.
+            let size_max = limits.log_size / ids.len().min(16);
+            change.shares.insert(id, Share::new(state, size_max));
+        }
+        change
+    }
+
+    /// Gives the sources the turn.
+    pub(super) fn start(&mut self) {
+        for (id, share) in &mut self.shares {
+            share.state = match id.side_of(self.view.own) {
+                Side::Source => State::FIRST_WRITER,
+                Side::Target => State::FIRST_READER,
+            };
+        }
+    }
+
+    pub(super) fn plan(&self) -> &Plan {
+        &self.view.routes.plan
+    }
+
+    pub(super) const fn is_published(&self) -> bool {
+        self.published_at.is_some()
+    }
+
+    pub(super) fn is_linked_by(&self, plan: &Plan) -> bool {
+        self.link.is_some() && self.plan().attempt == plan.attempt
+    }
+
+    pub(super) fn publish(&mut self, now: Duration) {
+        if self.published_at.is_none() {
+            self.published_at = Some(now);
+            self.changed_at = now;
+        }
+    }
+
+    /// Whether the list that this node knows of gives it the keys of a share.
+    fn is_owner(&self, id: ShareId) -> bool {
+        self.listed != Listed::Other && self.is_published() == (id.target == self.view.own)
+    }
+
+    fn takeover(&self, limits: &Limits) -> Duration {
+        self.plan().refresh.clamp(limits.takeover, TAKEOVER_MAX)
+    }
+
+    pub(super) fn admit(
+        &mut self,
+        (key, access): (&[u8], Access),
+        id: Option<ShareId>,
+        now: Duration,
+        limits: &Limits,
+        waker: &dyn Fn() -> Option<Waker>,
+    ) -> Admission {
+        let is_silent = self.link.is_some_and(|link| link.is_silent(now, limits));
+        if let Some(share) = id.and_then(|id| self.shares.get_mut(&id)) {
+            return share.admit((key, access), (now, is_silent), limits, waker);
+        }
+        if access != Access::Read
+            && self.is_failover(key)
+            && !limits.test_omits(Safeguard::NoFailoverWrites)
+        {
+            return Admission::Refuse;
+        }
+        Admission::Serve(None)
+    }
+
+    /// Whether a client uses this node in place of another, which paused replication would never tell about it.
+    fn is_failover(&self, key: &[u8]) -> bool {
+        let View { routes, own } = &*self.view;
+        let home = || match self.is_published() {
+            true => Some(routes.target(key)),
+            false => routes.source(key, *own),
+        };
+        self.has_paused_replication
+            && self.listed != Listed::Other
+            && routes.is_replicated(key)
+            && !is_own_key(key)
+            && home() != Some(*own)
+    }
+
+    pub(super) fn follow(&mut self, served: Option<&NodeList>, host: &impl Host, limits: &Limits) {
+        let now = host.now();
+        if let Some(served) = served.filter(|it| it.version() > self.opened_version)
+            && self.listed != Listed::Other
+        {
+            let listed = match (
+                self.listed,
+                self.plan().classify(served, self.is_published()),
+            ) {
+                (Listed::New, Listed::Old) => Listed::Other,
+                (_, listed) => listed,
+            };
+            if listed != self.listed {
+                (self.listed, self.changed_at) = (listed, now);
+            }
+            if listed == Listed::New {
+                self.publish(now);
+            }
+        }
+        let is_stuck = |share: &Share| {
+            matches!(share.state, State::Writer { .. }) && share.is_overdue(now, limits)
+        };
+        if self.link.is_some_and(|link| {
+            link.is_silent(now, limits)
+                || self.listed == Listed::Other
+                || self.shares.values().any(is_stuck)
+        }) {
+            self.lose_link(host, limits);
+        }
+        let mut closing = Vec::new();
+        let mut opening = Vec::new();
+        let has_waited = |since: Duration| {
+            let since = since.max(self.published_at.unwrap_or(since));
+            now > since + self.takeover(limits) || limits.test_omits(Safeguard::TakeoverWaits)
+        };
+        for (&id, share) in &self.shares {
+            match share.state {
+                State::Alone
+                    if !self.is_owner(id) && !limits.test_omits(Safeguard::AloneFollowsList) =>
+                {
+                    closing.push(id);
+                }
+                State::Closed { since } if self.is_owner(id) && has_waited(since) => {
+                    opening.push(id)
+                }
+                State::Closed { .. }
+                    if self.listed == Listed::Other && has_waited(self.changed_at) =>
+                {
+                    opening.push(id);
+                }
+                _ => {}
+            }
+        }
+        self.close(closing, host, limits);
+        // A source keeps its share, because the list may still arrive.
+        let is_final = self.is_published() || self.listed == Listed::Other;
+        for id in opening {
+            if is_final {
+                self.shares.remove(&id);
+            } else if let Some(share) = self.shares.get_mut(&id) {
+                share.state = State::Alone;
+            }
+        }
+        let overdue = self.shares.values_mut();
+        overdue
+            .filter(|share| share.is_overdue(now, limits))
+            .for_each(Share::wake);
+    }
+
+    pub(super) fn lose_link(&mut self, host: &impl Host, limits: &Limits) {
+        if self.link.take().is_some() {
+            self.changed_at = host.now();
+            let all: Vec<_> = self.shares.keys().map(|id| (*id, Unlink::Cut)).collect();
+            self.unlink(&all, host, limits);
+        }
+    }
+
+    pub(super) fn unlink(
+        &mut self,
+        unlinks: &[(ShareId, Unlink)],
+        host: &impl Host,
+        limits: &Limits,
+    ) {
+        let mut closing = Vec::new();
+        let mut kept = Vec::new();
+        for &(id, unlink) in unlinks {
+            let is_source = id.source == self.view.own;
+            let may_stay = unlink == Unlink::Keep || is_source && self.is_owner(id);
+            let Some(share) = self.shares.get_mut(&id).filter(|it| it.state.is_linked()) else {
+                continue;
+            };
+            if may_stay && share.state.has_turn() {
+                self.view.delete(id, &share.deferred, host);
+                share.unlink(State::Alone);
+            } else {
+                closing.push(id);
+            }
+            if unlink == Unlink::Keep {
+                kept.push(id);
+            }
+        }
+        self.close(closing, host, limits);
+        for id in kept {
+            self.shares.remove(&id);
+            if id.target == self.view.own {
+                self.publish(host.now());
+            }
+        }
+    }
+
+    fn close(&mut self, ids: Vec<ShareId>, host: &impl Host, limits: &Limits) {
+        let since = host.now();
+        for (_, share) in self.shares.iter_mut().filter(|(id, _)| ids.contains(id)) {
+            share.unlink(State::Closed { since });
+        }
+        if !limits.test_omits(Safeguard::CloseDrops) {
+            self.drop_shares(ids, host);
+        }
+    }
+
+    /// Uses one filter for all, because each filter hashes every old key that is read.
+    pub(super) fn drop_shares(&self, ids: Vec<ShareId>, host: &impl Host) {
+        if !ids.is_empty() {
+            let view = Arc::clone(&self.view);
+            let filter =
+                move |key: &[u8], _| view.share_of(key).is_some_and(|id| ids.contains(&id));
+            host.flush_where(&[], None, Arc::new(filter));
+        }
+    }
+
+    pub(super) fn drop_foreign_keys(&self, host: &impl Host) {
+        let view = Arc::clone(&self.view);
+        let filter = move |key: &[u8], _| !view.routes.is_kept(key, view.own) && !is_own_key(key);
+        host.flush_where(&[], None, Arc::new(filter));
+    }
+
+    pub(super) fn release(&mut self, ids: &[ShareId], now: Duration) {
+        let own = self.view.own;
+        self.publish(now);
+        (self.shares)
+            .retain(|id, share| !(id.target == own && share.state.is_closed() && ids.contains(id)));
+    }
+
+    pub(super) fn end(&mut self, ending: Ending, host: &impl Host, limits: &Limits) {
+        match ending {
+            Ending::Finished => self.publish(host.now()),
+            Ending::Abandoned => self.published_at = None,
+        }
+        self.lose_link(host, limits);
+        let is_lost =
+            |(id, share): &(&ShareId, &Share)| !share.state.is_closed() && !self.is_owner(**id);
+        let lost = self
+            .shares
+            .iter()
+            .filter(is_lost)
+            .map(|(id, _)| *id)
+            .collect();
+        self.close(lost, host, limits);
+        self.shares.clear();
+        self.has_ended = true;
+    }
+
+    /// Whether clients may be using both lists, or the node has yet to serve its keys again.
+    pub(super) fn is_unsettled(&self, now: Duration, limits: &Limits) -> bool {
+        let awaits_takeover =
+            |(id, share): (&ShareId, &Share)| share.state.is_closed() && self.is_owner(*id);
+        let is_switching = self.is_published() && now <= self.changed_at + self.takeover(limits);
+        !self.has_ended
+            && self.listed != Listed::Other
+            && (self.link.is_some() || is_switching || self.shares.iter().any(awaits_takeover))
+    }
+
+    pub(super) fn status(&self, now: Duration) -> ChangeStatus {
+        let closed = self
+            .shares
+            .iter()
+            .filter(|(_, share)| share.state.is_closed());
+        ChangeStatus {
+            plan: self.plan().clone(),
+            listed: self.listed,
+            is_published: self.is_published(),
+            link_silence: self.link.map(|link| now.saturating_sub(link.heard_at)),
+            closed: closed.map(|(id, _)| *id).collect(),
+        }
+    }
+
+    pub(super) fn saved(&self) -> SavedChange {
+        SavedChange {
+            plan: self.plan().clone(),
+            own: self.view.own,
+            opened_version: self.opened_version,
+            is_published: self.is_published(),
+            shares: self.shares.keys().copied().collect(),
+        }
+    }
+
+    pub(super) fn summary(&self, now: Duration) -> Summary {
+        // Before the new list, no client looks for the keys that this node would gain.
+        let is_used = |id: &ShareId| self.is_published() || id.source == self.view.own;
+        let closed_for = self
+            .shares
+            .iter()
+            .filter_map(|(id, share)| match share.state {
+                State::Closed { since } if is_used(id) && self.link.is_none() => {
+                    Some(now.saturating_sub(since))
+                }
+                _ => None,
+            });
+        Summary {
+            is_running: self.link.is_some(),
+            closed_for: closed_for.max(),
+        }
+    }
+}
