@@ -178,7 +178,7 @@ fn a_listed_node_whose_join_has_failed_does_not_undo_its_removal() {
     fleet.hosts[1].kill();
     fleet.etcd.kill();
     // The removal must come before the node reads the list for the second time.
-    fleet.start(1, &["--cluster-etcd-interval=2000"]);
+    fleet.start_without_state(1, &["--cluster-etcd-interval=2000"]);
     fleet.await_log(1, "no list of nodes yet");
     fleet.etcd.resume();
     fleet.await_log(1, "etcd is reachable again");
@@ -245,7 +245,7 @@ fn a_list_that_cannot_be_saved_is_served() {
     let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 2);
     let folder = tempfile::tempdir().expect("a folder");
     let state = format!("--cluster-state={}", folder.path().join("state").display());
-    fleet.start(0, &[&state]);
+    fleet.start_without_state(0, &[&state]);
     fleet.await_list(&[0]);
     folder.close().expect("the folder to be removed");
     fleet.start(1, &[]);
@@ -261,10 +261,10 @@ fn a_list_that_cannot_be_saved_is_served() {
 fn a_state_file_of_another_cluster_stops_the_start() {
     needs!("etcd");
     let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 1);
-    let state = fleet.state_file(0);
-    fleet.start(0, &[&state]);
+    fleet.start(0, &[]);
     fleet.await_list(&[0]);
     fleet.hosts[0].kill();
+    let state = fleet.state_file(0);
     let refusal = fleet.refused_start(&[&state, "--cluster-etcd-prefix=/other"]);
     let cause =
         "it has the list of the cluster /larder; remove the file to move this node to /other";
@@ -436,13 +436,12 @@ fn the_web_page_lists_all_nodes_with_their_load_and_links_to_their_pages() {
 fn a_node_with_a_state_file_serves_its_list_without_etcd() {
     needs!("etcd");
     let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 2);
-    let state = fleet.state_file(0);
-    fleet.start(0, &[&state]);
+    fleet.start(0, &[]);
     fleet.start(1, &[]);
     let version = fleet.await_list(&[0, 1]);
     fleet.etcd.kill();
     fleet.hosts[0].kill();
-    fleet.start(0, &[&state]);
+    fleet.start(0, &[]);
     assert_eq!(fleet.list(0), (version, fleet.nodes(&[0, 1])));
     fleet.await_log(0, "serving the last list");
     fleet.etcd.resume();
@@ -454,8 +453,7 @@ fn a_node_with_a_state_file_serves_its_list_without_etcd() {
 fn a_node_that_cannot_log_in_or_trust_etcd_logs_the_cause_and_waits() {
     needs!("etcd");
     let mut fleet = Fleet::new(Etcd::start_secured(3), 3);
-    let state = fleet.state_file(0);
-    fleet.start(0, &[&state]);
+    fleet.start(0, &[]);
     fleet.await_list(&[0]);
 
     let password = fleet.file(1, "password");
@@ -484,7 +482,7 @@ fn a_node_that_cannot_log_in_or_trust_etcd_logs_the_cause_and_waits() {
 
     // The state file has a list to serve.
     fleet.hosts[0].kill();
-    fleet.start(0, &[&state, &wrong_ca]);
+    fleet.start(0, &[&wrong_ca]);
     fleet.await_log(0, "invalid peer certificate");
     fleet.await_list(&[0, 1]);
 }

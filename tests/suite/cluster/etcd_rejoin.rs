@@ -85,14 +85,14 @@ fn a_removed_node_serves_nothing_from_its_file() {
     let state = fleet.state_file(1);
     let leave = [&*snapshot, "--leave", "--leave-grace=0"];
     for flags in [&[&*snapshot, &state][..], &[&snapshot], &[&memory], &leave] {
-        fleet.start(1, flags);
+        fleet.start_without_state(1, flags);
         fleet.await_list(&[0, 1]);
         store(&fleet, 1, "old:");
         stop(&mut fleet, 1);
         if flags != leave {
             publish(&fleet, &[0]);
         }
-        fleet.start(1, flags);
+        fleet.start_without_state(1, flags);
         assert_eq!(hit_count(&fleet, 1, "old:"), 0, "{flags:?}");
         fleet.await_log(1, "flushing its stale items");
         fleet.await_list(&[0, 1]);
@@ -101,7 +101,7 @@ fn a_removed_node_serves_nothing_from_its_file() {
         if flags != leave {
             store(&fleet, 1, "new:");
             stop(&mut fleet, 1);
-            fleet.start(1, flags);
+            fleet.start_without_state(1, flags);
             fleet.await_list(&[0, 1]);
             let counts = ["old:", "new:"].map(|prefix| hit_count(&fleet, 1, prefix));
             assert_eq!(counts, [0, KEY_COUNT], "{flags:?}");
@@ -115,7 +115,7 @@ fn a_removed_node_that_starts_without_etcd_flushes_before_it_rejoins() {
     needs!("etcd");
     let mut fleet = start(1, &[]);
     let snapshot = format!("--snapshot={}", fleet.file(1, "snapshot").display());
-    let flags = [&*snapshot, &fleet.state_file(1)];
+    let flags = [&*snapshot];
     fleet.start(1, &flags);
     fleet.await_list(&[0, 1]);
     store(&fleet, 1, "old:");

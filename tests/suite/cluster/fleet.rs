@@ -102,9 +102,16 @@ impl Fleet {
         fleet
     }
 
-    /// Starts the server of a host. Returns before the server has a list.
+    /// Starts the server of a host, with its state file. Returns before the server has a list.
     #[track_caller]
     pub(super) fn start(&mut self, index: usize, flags: &[&str]) {
+        let state = self.state_file(index);
+        self.start_without_state(index, &[&[&*state], flags].concat());
+    }
+
+    /// Like [`Self::start`], for a server that remembers no list.
+    #[track_caller]
+    pub(super) fn start_without_state(&mut self, index: usize, flags: &[&str]) {
         let host = &mut self.hosts[index];
         let mut all = vec![
             format!("-l{}", host.ip),
