@@ -73,20 +73,3 @@ fn each_safeguard_prevents_a_wrong_reply() {
         assert!(failure.is_some(), "{safeguard:?} is not needed");
     }
 }
-
-#[test]
-#[ignore]
-fn zsurvey() {
-    let n: u64 = std::env::var("N").map_or(1300, |n| n.parse().unwrap());
-    let from: u64 = std::env::var("FROM").map_or(0, |n| n.parse().unwrap());
-    for seed in from..from + n {
-        let fault = Fault::ALL[seed as usize % Fault::ALL.len()];
-        if let Err(e) = operator::run_history(seed, fault, None, false) {
-            let w = world::World::new(seed, fault, None, false);
-            println!(
-                "{fault:?} {seed} {:?} {:?} {} {e}",
-                w.origin, w.scheme, w.replicates
-            );
-        }
-    }
-}
