@@ -1,7 +1,7 @@
 #!/bin/bash
 # Resizes a sharded cluster, one node at a time, and migrates its keys.
 #
-# Each migration runs detached in the first pod, so it keeps the keys in sync while this script is interrupted. The next
+# Each migration runs detached in the first pod, so it keeps forwarding writes while this script is interrupted. The next
 # run finds it there, and finishes it before anything else.
 set -euo pipefail
 
