@@ -286,7 +286,8 @@ spec:
             - "--pair={{ $name }}-0.{{ $domain }}.,{{ $name }}-1.{{ $domain }}."
             - "--advertise=$(POD_NAME).{{ $domain }}."
             {{- else }}
-            - "--cluster-state=/var/lib/larder/cluster"
+            {{- /* A pod that keeps its items must also know which of them were moving. */}}
+            - "--cluster-state=/var/{{ if $persistence.size }}cache{{ else }}lib{{ end }}/larder/cluster"
             {{- if not (include "larder.otherSource" .) }}
             - "--cluster-dns-names=/etc/larder/cluster/nodes"
             {{- if $replicates }}
