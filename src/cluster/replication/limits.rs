@@ -12,9 +12,7 @@ use std::time::Duration;
 use super::dirty::Budget;
 use super::message::ENTRY_COUNT_MAX;
 #[cfg(test)]
-use super::policy::ModeRule;
-#[cfg(any(test, feature = "testing"))]
-use super::policy::Safeguard;
+use super::policy::{ModeRule, Safeguard};
 
 /// Bytes that all links together queue of each kind of key: scanned, read, and wanted by the peer.
 const QUEUES_SIZE: usize = 768 << 10;
@@ -114,8 +112,8 @@ pub struct Limits {
     /// The node writes snapshots at an interval, so it may have loaded one that is older than its last process.
     pub has_snapshot_interval: bool,
     /// A safeguard that the simulation leaves out.
-    #[cfg(any(test, feature = "testing"))]
-    pub omitted: Option<Safeguard>,
+    #[cfg(test)]
+    pub(super) omitted: Option<Safeguard>,
     /// Likewise a rule of the mode.
     #[cfg(test)]
     pub(super) omitted_mode_rule: Option<ModeRule>,
@@ -147,7 +145,7 @@ impl Limits {
             pause: Duration::from_millis(500),
             reboot_wait: None,
             has_snapshot_interval: false,
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(test)]
             omitted: None,
             #[cfg(test)]
             omitted_mode_rule: None,

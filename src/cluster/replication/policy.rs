@@ -15,7 +15,7 @@ use super::{Mode, Settings};
 pub(super) struct Policy {
     /// `None` in a sharded cluster.
     role: Option<PairRole>,
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(test)]
     omitted: Option<Safeguard>,
     #[cfg(test)]
     omitted_mode_rule: Option<ModeRule>,
@@ -28,7 +28,7 @@ impl Policy {
                 Mode::Sharded { .. } => None,
                 Mode::Pair(member) => Some(member.role),
             },
-            #[cfg(any(test, feature = "testing"))]
+            #[cfg(test)]
             omitted: settings.limits.omitted,
             #[cfg(test)]
             omitted_mode_rule: settings.limits.omitted_mode_rule,
@@ -44,12 +44,12 @@ impl Policy {
         }
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    #[cfg(test)]
     pub(super) fn test_omits(self, safeguard: Safeguard) -> bool {
         self.omitted == Some(safeguard)
     }
 
-    #[cfg(not(any(test, feature = "testing")))]
+    #[cfg(not(test))]
     pub(super) const fn test_omits(self, _: Safeguard) -> bool {
         false
     }
@@ -154,7 +154,7 @@ pub(super) enum ModeRule {
 
 /// A switch for tests. No mode or option turns one off, so `Policy::test_omits` is always false in production.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Safeguard {
+pub(super) enum Safeguard {
     /// A resync ends with the removal of the replicas that it did not confirm.
     Sweep,
     /// A sweep spares the items that clients have written on the replica node.
