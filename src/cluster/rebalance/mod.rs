@@ -9,7 +9,7 @@
 //! ```text
 //!   source  <== link ==>  relay.rs  <== link ==>  target
 //!                            ^
-//!                      coordinator.rs: opens the shares, publishes the list, ends the shares
+//!                      coordinator/: opens the shares, publishes the list, ends the shares
 //! ```
 //!
 //! * `plan.rs`: the two lists, and the share of each key.

@@ -80,7 +80,7 @@ pub struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(routes: &Routes, rate: Option<u32>, now: Duration, limits: Limits) -> Self {
+    pub fn new(routes: &Routes, rate: Option<u32>, now: Duration, limits: Limits) -> Self {
         let running = (0..routes.nodes.len()).filter(|node| !routes.has_failed(*node));
         let mut links: BTreeMap<_, _> = running.map(|node| (node, Link::default())).collect();
         let mut flows = BTreeMap::new();

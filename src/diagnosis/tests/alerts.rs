@@ -273,7 +273,7 @@ const OWN_ITEMS: Paging =
 
 /// One row for each place in `checks` that makes a diagnosis critical.
 #[rustfmt::skip]
-const CRITICAL_CONDITIONS: [(&str, &str, Paging); 16] = [
+const CRITICAL_CONDITIONS: [(&str, &str, Paging); 17] = [
     ("background.rs", "the certificate has expired", Paging::Alerts(&["LarderCertificateEnds"])),
     ("background.rs", "it is about to expire", Paging::Alerts(&["LarderCertificateEnds"])),
     ("clients.rs", "file descriptors ran out", Paging::Alerts(&["LarderDescriptorsShort"])),
@@ -282,6 +282,7 @@ const CRITICAL_CONDITIONS: [(&str, &str, Paging); 16] = [
     ("cluster.rs", "another process has taken the node's name", FENCED),
     ("cluster.rs", "peers still know another process by its name", FENCED),
     ("cluster.rs", "a standby refuses its new primary", OWN_ITEMS),
+    ("cluster.rs", "a rebalance has left keys closed", Paging::Exempt("LarderRequestsFail pages if many writes fail")),
     ("cluster.rs", "a node is unreachable", Paging::Alerts(&["LarderNodeUnreachable"])),
     ("failures/mod.rs", "most requests fail", Paging::Alerts(&["LarderRequestsFail"])),
     ("memory.rs", "writes lack memory", Paging::Alerts(&["MemcachedOutOfMemoryErrors"])),

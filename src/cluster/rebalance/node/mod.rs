@@ -208,6 +208,13 @@ impl<C: Clone + Default + Eq> Shares<C> {
             {
                 Err(Refusal::TooManyNodes)
             }
+            Request::Open { plan, own, .. }
+            | Request::Announce { plan, own, .. }
+            | Request::Clean { plan, own }
+                if own >= plan.nodes().len() =>
+            {
+                Err(Refusal::OtherList)
+            }
             Request::Exchange(exchange) => {
                 if let Some(reply) = self.exchange(transitions, link, exchange, host, carrier) {
                     return Reply::Exchanged(reply);
