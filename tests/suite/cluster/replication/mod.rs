@@ -13,7 +13,7 @@ mod large;
 mod names;
 mod nodes;
 mod peer_errors;
-mod proxy;
+pub(super) mod proxy;
 mod rebalancing;
 mod refusals;
 mod restarts;

@@ -8,20 +8,20 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Copy)]
-pub(super) struct Network {
-    pub(super) round_trip: Duration,
+pub(crate) struct Network {
+    pub(crate) round_trip: Duration,
     /// For each connection and direction.
-    pub(super) bytes_per_second: u32,
+    pub(crate) bytes_per_second: u32,
 }
 
 /// Dropping it closes its port. Its connections end when either side closes them.
-pub(super) struct Proxy {
+pub(crate) struct Proxy {
     port: u16,
     is_stopped: Arc<AtomicBool>,
 }
 
 impl Proxy {
-    pub(super) fn start(port: u16, target_port: u16, network: Network) -> Self {
+    pub(crate) fn start(port: u16, target_port: u16, network: Network) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("a free port");
         let is_stopped = Arc::new(AtomicBool::new(false));
         let must_stop = Arc::clone(&is_stopped);
