@@ -23,9 +23,6 @@ use super::relay::Relay;
 use crate::{Node, NodeList};
 pub use earlier::Earlier;
 
-/// How many round trips may be tried to find one that is short enough.
-const ROUND_TRIP_COUNT_MAX: usize = 30;
-
 /// Why a node has not answered.
 #[derive(Clone, Debug)]
 pub struct Unreachable(pub String);
@@ -277,7 +274,9 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
     /// The time on a node's clock at which the coordinator's clock was zero, in seconds.
     fn find_epoch(&mut self, index: NodeIndex, node: &Node) -> Result<i64, Failure> {
         let mut shortest = Duration::MAX;
-        for _ in 0..ROUND_TRIP_COUNT_MAX {
+        // On a busy host, many round trips in a row can be slow.
+        let until = self.cluster.now() + self.limits.silence / 2;
+        while self.cluster.now() < until {
             let began = self.cluster.now();
             let status = status_of(
                 node,
@@ -290,6 +289,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
                 let epoch_s = (seconds(status.clock) - seconds(began) + 500).div_euclid(1000);
                 return Ok(i64::try_from(epoch_s).unwrap_or(0));
             }
+            self.cluster.sleep(self.limits.heartbeat);
         }
         Err(Failure::TooFar(node.clone(), shortest))
     }
