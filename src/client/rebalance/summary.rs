@@ -218,6 +218,18 @@ pub(super) fn error_of(failure: Failure) -> ClientError {
     ClientError::refused(text)
 }
 
+/// Once a rebalance has begun, `--no-move` is no remedy for a node that is lost.
+pub(super) fn error_after_start(failure: Failure, is_published: bool) -> ClientError {
+    let Failure::Unreachable(node, cause) = failure else {
+        return error_of(failure);
+    };
+    let advice = match is_published {
+        true => ". Repeat the command when it is back, or remove it with `larder cluster leave`",
+        false => "",
+    };
+    ClientError::refused(format!("{node} does not answer: {}{advice}", cause.0))
+}
+
 /// Describes the state of the cluster after a rebalance has stopped.
 pub(super) const fn stopped(is_published: bool) -> &'static str {
     match is_published {
