@@ -1,5 +1,5 @@
-//! An application that reads and writes through clients which learn of a new node list late. It counts misses and old
-//! values exactly: it is the only writer, so a value is old if it is not the last one written.
+//! An application that reads and writes through clients which learn of a new node list late. It is the only writer, so
+//! it can count misses and stale values exactly.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -24,6 +24,12 @@ pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest time for which a client may use a node list: the `--refresh` of the tests.
 const LIST_AGE_MAX: Duration = Duration::from_secs(2);
 
+/// How far a read may be behind a write through the other list.
+const LAG_MAX: Duration = Duration::from_millis(100);
+
+/// The reply to a write while no node can accept it.
+pub(super) const KEY_IS_MOVING: &str = "SERVER_ERROR the key is moving to another node, try again";
+
 /// Pause between two steps: a cache is rarely the busiest part.
 fn pause() {
     thread::sleep(Duration::from_millis(everyday_or(40, 10)));
@@ -33,13 +39,26 @@ fn pause() {
 pub(super) struct ReadCounts {
     pub(super) reads: usize,
     pub(super) misses: usize,
+    /// Stale values, and wrong results of increments.
     pub(super) old: usize,
+    /// Reads that were less than [`LAG_MAX`] behind. They count neither as misses nor as stale.
+    pub(super) lagging: usize,
+    /// Refused writes.
+    pub(super) errors: usize,
+}
+
+impl ReadCounts {
+    pub(super) const fn is_faultless(self) -> bool {
+        self.misses + self.old + self.errors == 0
+    }
 }
 
 pub(super) struct Application {
     rules: Rules,
     /// Last version written of each key; `None` after a deletion.
     written: Vec<Option<u64>>,
+    /// The versions that each key has lately had, each with the time at which the next write was acknowledged.
+    replaced: Vec<Vec<(Option<u64>, Instant)>>,
     last_version: u64,
     /// Nodes that each client knows, and when it asks again.
     clients: Vec<(Arc<[Node]>, Instant)>,
@@ -65,6 +84,7 @@ impl Application {
         let mut application = Self {
             rules,
             written: vec![None; key_count],
+            replaced: vec![Vec::new(); key_count],
             last_version: 0,
             clients: (0..CLIENT_COUNT).map(client).collect(),
             next_client: 0,
@@ -94,14 +114,10 @@ impl Application {
         })
     }
 
-    /// Stores the keys round-robin until the handle is stopped. `batch_size` returns the number of keys for each step.
-    pub(super) fn start_writing(
-        self,
-        mut batch_size: impl FnMut() -> usize + Send + 'static,
-    ) -> RunningApplication {
-        let mut all_keys = (0..self.written.len()).cycle();
-        self.repeat(move |application| {
-            let keys: Vec<usize> = all_keys.by_ref().take(batch_size()).collect();
+    /// Stores all keys again and again until the handle is stopped.
+    pub(super) fn start_writing(self) -> RunningApplication {
+        self.repeat(|application| {
+            let keys: Vec<usize> = (0..application.written.len()).collect();
             application.as_client(0, |application, nodes| {
                 application.write(nodes, &keys, true);
                 keys
@@ -214,6 +230,7 @@ impl Application {
         for (address, keys) in self.groups(nodes, keys) {
             let names: Vec<String> = keys.iter().map(|key| name(*key)).collect();
             let client = self.connection(address);
+            let asked = Instant::now();
             client.send(format!("get {}\r\n", names.join(" ")));
             let mut found = HashMap::new();
             loop {
@@ -229,15 +246,17 @@ impl Application {
             }
             self.counts.reads += keys.len();
             for (key, name) in keys.into_iter().zip(names) {
-                match (found.get(&name), self.written[key]) {
-                    (None, None) => missing.push(key),
-                    (None, Some(_)) => {
-                        self.counts.misses += 1;
-                        missing.push(key);
-                    }
-                    (Some(version), written) => {
-                        self.counts.old += usize::from(Some(*version) != written);
-                    }
+                let version = found.get(&name).copied();
+                let is_recent =
+                    |(old, until): &(_, Instant)| *old == version && asked < *until + LAG_MAX;
+                match version {
+                    _ if version == self.written[key] => {}
+                    _ if self.replaced[key].iter().any(is_recent) => self.counts.lagging += 1,
+                    Some(_) => self.counts.old += 1,
+                    None => self.counts.misses += 1,
+                }
+                if version.is_none() {
+                    missing.push(key);
                 }
             }
         }
@@ -246,77 +265,72 @@ impl Application {
         missing
     }
 
+    /// Records a write that has just been acknowledged.
+    fn note_write(&mut self, key: usize, version: Option<u64>) {
+        let now = Instant::now();
+        let before = std::mem::replace(&mut self.written[key], version);
+        self.replaced[key].retain(|(_, until)| now < *until + LAG_MAX);
+        self.replaced[key].push((before, now));
+    }
+
     /// Stores a new version of each key, or deletes it.
     fn write(&mut self, nodes: &Arc<[Node]>, keys: &[usize], stores: bool) {
         for (address, keys) in self.groups(nodes, keys) {
-            let mut request = String::new();
-            for &key in &keys {
-                let name = name(key);
-                if stores {
-                    self.last_version += 1;
-                    let value = self.last_version.to_string();
-                    request += &format!("set {name} 0 0 {}\r\n{value}\r\n", value.len());
-                    self.written[key] = Some(self.last_version);
-                } else {
-                    request += &format!("delete {name}\r\n");
-                    self.written[key] = None;
+            self.last_version += 1;
+            let version = stores.then_some(self.last_version);
+            let request = |key: &usize| match version.map(|it| it.to_string()) {
+                Some(value) => format!("set {} 0 0 {}\r\n{value}\r\n", name(*key), value.len()),
+                None => format!("delete {}\r\n", name(*key)),
+            };
+            self.connection(address)
+                .send(keys.iter().map(request).collect::<String>());
+            for key in keys {
+                match self.connection(address).line().as_str() {
+                    "STORED" | "DELETED" | "NOT_FOUND" => self.note_write(key, version),
+                    KEY_IS_MOVING => self.counts.errors += 1,
+                    line => panic!("{line}"),
                 }
-            }
-            let client = self.connection(address);
-            client.send(request);
-            for _ in keys {
-                let line = client.line();
-                assert!(
-                    ["STORED", "DELETED", "NOT_FOUND"].contains(&line.as_str()),
-                    "{line}"
-                );
             }
         }
     }
 
-    /// Raises each key to a new version by `incr`, and stores what is missing.
+    /// Raises each key to a new version by `incr`, and stores what is missing. Unlike a read, this must never lag.
     fn increment(&mut self, nodes: &Arc<[Node]>, keys: &[usize]) {
         let mut missing = Vec::new();
         for (address, keys) in self.groups(nodes, keys) {
-            let mut request = String::new();
-            let mut expected = Vec::new();
-            for &key in &keys {
-                let written = self.written[key].unwrap_or(0);
-                self.last_version = self.last_version.max(written) + 1;
-                let step = self.last_version - written;
-                request += &format!("incr {} {step}\r\n", name(key));
-                expected.push(self.last_version);
-            }
-            let client = self
-                .connections
-                .entry(address)
-                .or_insert_with(|| Client::tcp(address));
-            client.send(request);
+            self.last_version += 1;
+            let version = self.last_version;
+            let request = |key: &usize| {
+                let step = version - self.written[*key].unwrap_or(0);
+                format!("incr {} {step}\r\n", name(*key))
+            };
+            let requests: String = keys.iter().map(request).collect();
+            self.connection(address).send(requests);
             self.counts.reads += keys.len();
-            for (key, expected) in keys.into_iter().zip(expected) {
-                let line = client.line();
-                if line == "NOT_FOUND" {
-                    self.counts.misses += usize::from(self.written[key].is_some());
-                    missing.push(key);
-                } else {
-                    let value: u64 = line.trim_end().parse().expect("a number");
-                    self.counts.old += usize::from(value != expected);
-                    // Raised from an old value, it can be lower than that on another node. The larger one stays.
-                    self.written[key] = self.written[key].max(Some(value));
-                    // Raised from a deleted value, it can be ahead of all versions. Later writes must still be larger.
-                    self.last_version = self.last_version.max(value);
+            for key in keys {
+                match self.connection(address).line().as_str() {
+                    "NOT_FOUND" => {
+                        self.counts.misses += usize::from(self.written[key].is_some());
+                        missing.push(key);
+                    }
+                    KEY_IS_MOVING => self.counts.errors += 1,
+                    line => {
+                        self.counts.old += usize::from(line.trim_end() != version.to_string());
+                        self.note_write(key, Some(version));
+                    }
                 }
             }
         }
         self.write(nodes, &missing, true);
     }
 
-    /// Reads all keys once, with the list of now.
+    /// Reads all keys once, with the current list. No read may lag.
     pub(super) fn sweep(&mut self) -> ReadCounts {
         for client in 0..self.clients.len() {
             self.refresh(client);
         }
         self.counts = ReadCounts::default();
+        self.replaced.iter_mut().for_each(Vec::clear);
         let nodes = Arc::clone(&self.clients[0].0);
         for begin in (0..self.written.len()).step_by(200) {
             let keys: Vec<usize> = (begin..self.written.len().min(begin + 200)).collect();

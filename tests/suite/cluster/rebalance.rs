@@ -1,18 +1,21 @@
 //! `larder cluster join`, `leave` and `replace` under reads and writes.
 
 use std::cell::RefCell;
-use std::process::{Child, ChildStderr, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::io::{BufRead, BufReader, Read};
+use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
+use std::process::{ChildStderr, Command, Output, Stdio};
+use std::sync::mpsc::{self, Receiver};
 
 use larder::cluster::placement::{Client as Rules, Placement};
 use larder::cluster::{Node, NodeList};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::Value;
 
-use super::application::Application;
-use super::sampling::{sampled_fails, sampled_json};
+use super::application::{Application, KEY_IS_MOVING};
+use super::sampling::sampled_json;
 use crate::support::cli::{command, larder_fails, larder_json, larder_ok};
-use crate::support::process::wait_until;
+use crate::support::process::{Running, test_timeout, wait_until};
 use crate::support::random::SeededRandom;
 use crate::support::scale::everyday_or;
 use crate::support::server::{NODE_STATE, free_port};
@@ -95,12 +98,28 @@ pub(super) fn owner<'s>(rules: Rules, servers: &[&'s Server], key: &str) -> &'s 
         .expect("a server")
 }
 
-/// A node change that runs in the background.
-pub(super) struct RunningChange(Child);
+/// A rebalance that runs in the background, and is killed if its test fails.
+pub(super) struct RunningChange {
+    process: Running,
+    /// The lines of its standard error, once a test has waited for one, and those that have been received.
+    lines: Option<Receiver<String>>,
+    messages: String,
+}
 
 impl RunningChange {
     pub(super) fn start(server: &Server, words: &[&str]) -> Self {
-        let mut command = command();
+        Self::spawn(command(), server, words)
+    }
+
+    /// Like a job of an interactive shell, it heeds all signals, also if the tests run in the background.
+    pub(super) fn start_job(server: &Server, words: &[&str]) -> Self {
+        let (larder, mut job) = (command(), Command::new("env"));
+        job.arg("--default-signal").process_group(0);
+        job.arg(larder.get_program()).args(larder.get_args());
+        Self::spawn(job, server, words)
+    }
+
+    fn spawn(mut command: Command, server: &Server, words: &[&str]) -> Self {
         command
             .arg("cluster")
             .args(words)
@@ -109,25 +128,82 @@ impl RunningChange {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        Self(command.spawn().expect("the client program to start"))
+        Self {
+            process: Running::start(&mut command),
+            lines: None,
+            messages: String::new(),
+        }
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.0.id()).ok().and_then(Pid::from_raw);
-        kill_process(pid.expect("a process"), signal).expect("a signal to be sent");
+        self.process.signal(signal);
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.id()));
+        status.expect("a process").contains("State:\tT")
     }
 
     /// Its standard error, which [`Self::succeed`] does not have then.
     pub(super) fn errors(&mut self) -> ChildStderr {
-        self.0.stderr.take().expect("a pipe")
+        self.process.stderr.take().expect("a pipe")
+    }
+
+    /// Waits until its standard error has this text.
+    #[track_caller]
+    pub(super) fn await_message(&mut self, text: &str) {
+        let lines = self.lines.take().unwrap_or_else(|| {
+            let (sender, receiver) = mpsc::channel();
+            let mut lines = BufReader::new(self.errors()).lines().map_while(Result::ok);
+            std::thread::spawn(move || lines.try_for_each(|line| sender.send(line + "\n")));
+            receiver
+        });
+        while !self.messages.contains(text) {
+            let line = lines.recv_timeout(test_timeout());
+            assert!(line.is_ok(), "no `{text}` in: {}", self.messages);
+            self.messages.extend(line);
+        }
+        self.lines = Some(lines);
+    }
+
+    /// Waits until all nodes serve the new list.
+    #[track_caller]
+    pub(super) fn await_publication(&mut self) {
+        self.await_message("the new node list is published");
     }
 
     pub(super) fn has_ended(&mut self) -> bool {
-        self.0.try_wait().expect("a child").is_some()
+        self.process.try_wait().expect("a child").is_some()
     }
 
-    pub(super) fn end(self) -> Output {
-        self.0.wait_with_output().expect("the program to end")
+    #[track_caller]
+    pub(super) fn end(mut self) -> Output {
+        assert!(wait_until(|| self.has_ended()), "{}", self.messages);
+        self.messages.extend(self.lines.into_iter().flatten());
+        let (mut stdout, mut stderr) = (Vec::new(), self.messages.into_bytes());
+        if let Some(pipe) = &mut self.process.stdout {
+            pipe.read_to_end(&mut stdout).expect("its output");
+        }
+        if let Some(pipe) = &mut self.process.stderr {
+            pipe.read_to_end(&mut stderr).expect("its messages");
+        }
+        let status = self.process.wait().expect("a child");
+        Output {
+            status,
+            stdout,
+            stderr,
+        }
+    }
+
+    /// Waits for an unsuccessful end with this message.
+    #[track_caller]
+    pub(super) fn fail(self, message: &str) {
+        let output = self.end();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && errors.contains(message),
+            "{output:?}"
+        );
     }
 
     #[track_caller]
@@ -160,35 +236,138 @@ pub(super) fn await_nodes(server: &Server, count: usize) {
     assert!(served, "{}", server.log());
 }
 
-/// Runs a node change under load, which clients hardly notice.
+/// Runs a rebalance under load, which clients do not notice.
 #[track_caller]
 pub(super) fn change(mut application: Application, server: &str, words: &[&str]) -> Application {
     application.rewrite();
     let running = application.start();
     let words = [&["cluster"], words, &["--refresh", REFRESH]].concat();
-    let result = larder_json(server, &words);
+    let result = sampled_json(server, &words);
     let mut application = running.stop();
-    assert_eq!(result["moved"]["certain"], true, "{result}");
     assert!(result["moved"]["copied"].as_u64() > Some(500), "{result}");
-    let live = application.counts;
-    // Without copies it would be a fifth or more.
-    let is_noticed = live.misses + live.old > live.reads / 100;
-    assert!(!is_noticed, "{result}\n{live:?}");
     check(&mut application, &result);
     application
 }
 
-/// No value is old or missing, except for keys that were changed on both nodes.
+/// The application has had no miss, stale value or error, and now finds exactly what it has written.
 #[track_caller]
 pub(super) fn check(application: &mut Application, result: &Value) {
     let live = application.counts;
     let after = application.sweep();
-    let count = |name: &str| result["moved"][name].as_u64().expect("a number");
-    let known = count("conflicts") + count("unsure");
     assert!(
-        (after.old + after.misses) as u64 <= known,
+        live.is_faultless() && after.is_faultless(),
         "{result}\nlive {live:?}\nafter {after:?}"
     );
+    assert_eq!(result["moved"]["interrupted"], false, "{result}");
+}
+
+/// The values of [`fill`].
+pub(super) fn filled() -> String {
+    "v".repeat(1000)
+}
+
+/// A client that never asks for another node list.
+pub(super) struct ListClient {
+    placement: Placement,
+    connections: Vec<Client>,
+}
+
+impl ListClient {
+    pub(super) fn new(servers: &[&Server]) -> Self {
+        let nodes: Vec<Node> = servers
+            .iter()
+            .map(|it| node(it).parse().expect("a node"))
+            .collect();
+        let list = NodeList::new(1, nodes).expect("a list");
+        let connect = |node: &Node| {
+            let ip = node.ip().expect("an address");
+            Client::tcp(SocketAddr::new(ip, node.port()))
+        };
+        Self {
+            placement: Placement::new(Rules::Ketama, list.nodes(), &[]),
+            connections: list.nodes().iter().map(connect).collect(),
+        }
+    }
+
+    fn owner(&self, key: &str) -> usize {
+        self.placement.owner(key.as_bytes()).expect("a node")
+    }
+
+    pub(super) fn connection(&mut self, key: &str) -> &mut Client {
+        let owner = self.owner(key);
+        &mut self.connections[owner]
+    }
+
+    pub(super) fn set(&mut self, key: &str, value: &str) {
+        let request = format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
+        self.connection(key).ask(request, "STORED\r\n");
+    }
+
+    pub(super) fn set_all(&mut self, keys: &[String], value: &str) {
+        keys.iter().for_each(|key| self.set(key, value));
+    }
+
+    /// These keys are misses, and cannot be written.
+    #[track_caller]
+    pub(super) fn expect_closed(&mut self, keys: &[String]) {
+        for key in keys {
+            assert_eq!(self.get(key), None, "{key}");
+            let reply = self
+                .connection(key)
+                .command(&format!("set {key} 0 0 1\r\nx"));
+            assert_eq!(reply, KEY_IS_MOVING, "{key}");
+        }
+    }
+
+    pub(super) fn get(&mut self, key: &str) -> Option<String> {
+        let lines = self.connection(key).list(&format!("get {key}"));
+        lines.into_iter().nth(1)
+    }
+
+    /// All keys have this value. `result` explains a failure.
+    #[track_caller]
+    pub(super) fn expect(&mut self, keys: &[String], value: &str, result: &str) {
+        let values: Vec<String> = keys.iter().filter_map(|key| self.get(key)).collect();
+        let old = values.iter().filter(|found| *found != value).count();
+        let misses = keys.len() - values.len();
+        assert_eq!((misses, old), (0, 0), "misses and old values: {result}");
+    }
+}
+
+/// Keys that clients with the new list look for on this server.
+pub(super) fn keys_on(server: &Server, all: &[&Server], prefix: &str, count: usize) -> Vec<String> {
+    let keys = (0..).map(|number| format!("{prefix}:{number}"));
+    let is_there = |key: &String| owner(Rules::Ketama, all, key).address() == server.address();
+    keys.filter(is_there).take(count).collect()
+}
+
+/// Server with a fixed port, whose items and node list outlive a restart.
+pub(super) struct LastingServer {
+    folder: tempfile::TempDir,
+    pub(super) port: u16,
+}
+
+impl LastingServer {
+    pub(super) fn new() -> Self {
+        Self {
+            folder: tempfile::tempdir().expect("a temporary folder"),
+            port: free_port(),
+        }
+    }
+
+    pub(super) fn start(&self, flags: &[&str]) -> Server {
+        let file = |name| self.folder.path().join(name).display().to_string();
+        let port = format!("-p{}", self.port);
+        let (memory, state) = (file("memory"), format!("--cluster-state={}", file("state")));
+        let own = ["-l127.0.0.1", &port, "-U0", "-m16", "-e", &memory, &state];
+        Server::start_bare(&[&own, flags].concat())
+    }
+
+    /// Shuts a server down so that it keeps its items.
+    pub(super) fn stop(server: &mut Server) {
+        server.signal(Signal::USR1);
+        assert!(server.await_exit().success(), "{}", server.log());
+    }
 }
 
 #[test]
@@ -233,121 +412,44 @@ fn pymemcache_notices_no_replaced_node() {
     change(application, &name(&servers[0]), &replace);
 }
 
-/// Keeps a writer within the rate that a running join can migrate on this machine.
-///
-/// A join refuses to publish the new list while its migration lags, so no fixed rate works on every machine. The lag is
-/// measured with a marker key. The writer rewrites all keys in each step unless the lag is high, and never pauses.
-struct WritePacer {
-    marker: String,
-    source: Client,
-    target: Client,
-    version: u64,
-    /// The version of the node list when the first marker was written.
-    list_version: Option<String>,
-    /// When this version of the marker was written; `None` until the join has begun.
-    written: Option<Instant>,
-    batch_size: usize,
-}
-
-impl WritePacer {
-    const KEY_COUNT: usize = 1000;
-
-    /// The lag up to which a join publishes the new list.
-    const LAG_MAX: Duration = Duration::from_millis(500);
-
-    fn new(rules: Rules, old: [&Server; 2], new: &Server) -> Self {
-        let all = [old[0], old[1], new];
-        let marker = (0..)
-            .map(|number| format!("marker:{number}"))
-            .find(|key| owner(rules, &all, key).address() == new.address())
-            .expect("a key that migrates");
-        Self {
-            source: owner(rules, &old, &marker).connect(),
-            target: new.connect(),
-            marker,
-            version: 0,
-            list_version: None,
-            written: None,
-            batch_size: Self::KEY_COUNT,
-        }
-    }
-
-    fn next_batch_size(&mut self) -> usize {
-        match self.written {
-            // The first item on the new node is the lock of the join.
-            None if self.target.stat("curr_items") == 0 => {}
-            None => self.write_marker(),
-            Some(written) if written.elapsed() > Self::LAG_MAX => {
-                self.batch_size = self.batch_size.div_ceil(4);
-                self.write_marker();
-            }
-            Some(_) => {
-                if value(&mut self.target, &self.marker) == Some(self.version.to_string()) {
-                    self.batch_size = (self.batch_size * 2).min(Self::KEY_COUNT);
-                    self.write_marker();
-                }
-            }
-        }
-        self.batch_size
-    }
-
-    fn write_marker(&mut self) {
-        // Once the list is published, a write to the old node would be that of a late client.
-        let version = self.source.find_stat("stats cluster", "config_version");
-        let version = version.expect("a version");
-        if *self.list_version.get_or_insert_with(|| version.clone()) != version {
-            self.written = Some(Instant::now());
-            return;
-        }
-        self.version += 1;
-        let value = self.version.to_string();
-        let set = format!("set {} 0 0 {}\r\n{value}\r\n", self.marker, value.len());
-        self.source.ask(set, "STORED\r\n");
-        self.written = Some(Instant::now());
-    }
-}
-
 #[test]
 fn a_change_ends_while_clients_write_all_items_all_the_time() {
     larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
-    let rules = Rules::Pymemcache;
-    let application = Application::new(rules, servers[0].address(), WritePacer::KEY_COUNT);
-    let mut pacer = WritePacer::new(rules, [&servers[0], &servers[1]], &new);
-    let running = application.start_writing(move || pacer.next_batch_size());
+    let running = Application::new(Rules::Pymemcache, servers[0].address(), 1000).start_writing();
     let words = ["cluster", "join", &node(&new), "--refresh", REFRESH];
-    let result = larder_json(&name(&servers[0]), &words);
+    let result = sampled_json(&name(&servers[0]), &words);
     check(&mut running.stop(), &result);
 }
 
 #[test]
-fn clients_with_an_old_list_prevent_the_next_change_until_they_are_restarted() {
+fn late_clients_are_named_and_forwarded_until_they_stop() {
     larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
-    let first = name(&servers[0]);
     let mut application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
     application.keep_some_lists();
     let running = application.start();
-    let join = ["cluster", "join", &node(&new), "--refresh", REFRESH];
-    let late = ["clients still use the old node list"];
-    sampled_fails(&first, &join, &late);
-    let leave = ["cluster", "leave", &name(&new), "--refresh", REFRESH];
-    sampled_fails(&first, &leave, &late);
+    let join = [
+        "join",
+        &node(&new),
+        "--placement=pymemcache",
+        "--refresh",
+        REFRESH,
+        "--json",
+    ];
+    let mut change = RunningChange::start(&servers[0], &join);
+    for server in &servers {
+        change.await_message(&format!(
+            "{}: clients still use the old node list",
+            name(server)
+        ));
+    }
+    assert!(!change.has_ended());
     let mut application = running.stop();
-
-    // All clients read the new list here. Nothing that the old one has left returns.
-    application.sweep();
-    application.rewrite();
-    let running = application.start();
-    larder_ok(&first, &join);
-    let mut application = running.stop();
-    assert_eq!(application.sweep().old, 0);
-    application.rewrite();
-    let running = application.start();
-    let result = sampled_json(&first, &leave);
-    check(&mut running.stop(), &result);
+    let result = serde_json::from_str(&change.succeed()).expect("JSON");
+    check(&mut application, &result);
 }
 
 /// Stores items of 1000 bytes on the server on which clients look for them.
@@ -398,7 +500,7 @@ pub(super) fn count(server: &Server, keys: &[String]) -> usize {
 }
 
 #[test]
-fn a_nearly_full_node_gets_only_items_that_are_used_more_than_its_own() {
+fn a_nearly_full_node_keeps_the_most_recently_used_items_of_both_nodes() {
     let rules = Rules::Ketama;
     // Compressible values would all fit.
     let mut random = SeededRandom::from_seed(1);
@@ -426,41 +528,7 @@ fn a_nearly_full_node_gets_only_items_that_are_used_more_than_its_own() {
     let result = larder_json(&name(&servers[1]), &words);
     let (hot, cold) = (count(&servers[1], &hot), count(&servers[1], &cold));
     assert_eq!(hot, 2000, "{cold} {result}");
-    let left_out = result["moved"]["cold"].as_u64().expect("a number");
-    assert!(left_out > 500 && cold > 500, "{cold} {result}");
-}
-
-#[test]
-fn clients_with_the_old_and_the_new_list_see_the_changes_of_each_other() {
-    let servers = cluster(1);
-    let new = Server::start_node(&["-m", "64"]);
-    let both = [&servers[0], &new];
-    let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
-    let moving = keys
-        .iter()
-        .find(|key| owner(Rules::Ketama, &both, key).address() == new.address());
-    let key = moving.expect("a moving key");
-    let words = ["join", &node(&new), "--placement", "ketama"];
-    let change = RunningChange::start(&servers[0], &words);
-    await_nodes(&new, 2);
-    let (mut old, mut new) = (servers[0].connect(), new.connect());
-    // A session that a client with the new list renews, and one with the old list ends.
-    new.ask(format!("set {key} 0 0 1\r\nw\r\n"), "STORED\r\n");
-    assert!(wait_until(|| value(&mut old, key).as_deref() == Some("w")));
-    old.ask(format!("delete {key}\r\n"), "DELETED\r\n");
-    assert!(wait_until(|| new.command(&format!("mg {key}")) == "EN"));
-    // A lock that is free on both nodes is given once.
-    new.ask(format!("add {key} 0 60 1\r\na\r\n"), "STORED\r\n");
-    assert!(wait_until(|| value(&mut old, key).as_deref() == Some("a")));
-    old.ask(format!("add {key} 0 60 1\r\nb\r\n"), "NOT_STORED\r\n");
-    // A limit counts the requests of both.
-    old.ask(format!("set {key} 0 0 1\r\n7\r\n"), "STORED\r\n");
-    assert!(wait_until(|| value(&mut new, key).as_deref() == Some("7")));
-    new.ask(format!("incr {key} 1\r\n"), "8\r\n");
-    assert!(wait_until(|| value(&mut old, key).as_deref() == Some("8")));
-    // It follows the clients for 90 seconds.
-    change.signal(Signal::TERM);
-    change.end();
+    assert!(cold > 500, "{cold} {result}");
 }
 
 /// A node that gets half of these items, slowly.
@@ -474,8 +542,8 @@ fn flushed_items_do_not_return_with_a_copy() {
     larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
-    let keys = fill(Rules::Ketama, &[old], "key", 3000);
-    let change = start_join(old, &new, &["--refresh", "4"]);
+    let keys = fill(Rules::Ketama, &[old], "key", 1000);
+    let change = start_join(old, &new, &["--refresh", REFRESH]);
     await_items(&new);
     // One after the other, as the protocol recommends.
     new.connect().ask("flush_all\r\n", "OK\r\n");
@@ -489,9 +557,9 @@ fn items_of_a_flushed_prefix_do_not_return_with_a_copy() {
     larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
-    let flushed = fill(Rules::Ketama, &[old], "flushed:", 1500);
-    let kept = fill(Rules::Ketama, &[old], "kept:", 1500);
-    let change = start_join(old, &new, &["--refresh", "4"]);
+    let flushed = fill(Rules::Ketama, &[old], "flushed:", 500);
+    let kept = fill(Rules::Ketama, &[old], "kept:", 500);
+    let change = start_join(old, &new, &["--refresh", "0.1"]);
     await_items(&new);
     old.connect().ask("flush_prefix flushed:\r\n", "OK\r\n");
     let result = change.succeed();
@@ -507,98 +575,21 @@ fn items_of_a_flushed_prefix_do_not_return_with_a_copy() {
     );
 }
 
-/// Writes until the log of a server drops lines.
-fn overflow_log(server: &Server, keys: &[String], value: &str) {
-    let mut client = server.connect();
-    let sets = keys
-        .iter()
-        .map(|key| format!("set {key} 0 0 {} noreply\r\n{value}\r\n", value.len()));
-    let sets: String = sets.collect();
-    let has_dropped = wait_until(|| {
-        client.send(&sets);
-        client.sync();
-        client.stat("log_watcher_skipped") > 0
-    });
-    assert!(has_dropped);
-}
-
-/// Keys of 200 bytes, with three times as many in the log.
-fn long_prefix(word: &str) -> String {
-    word.to_owned() + &"\u{e9}".repeat(100)
-}
-
-fn value(client: &mut Client, key: &str) -> Option<String> {
-    let lines = client.list(&format!("get {key}"));
-    lines.into_iter().nth(1)
-}
-
 #[test]
-fn changes_that_the_log_has_dropped_are_copied() {
+fn writes_during_a_short_stall_of_the_command_are_migrated() {
     larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
-    let keys = fill(Rules::Ketama, &[old], &long_prefix("key"), 3000);
+    let keys = fill(Rules::Ketama, &[old], "key", 1000);
     let change = start_join(old, &new, &["--refresh", "0.1"]);
     await_items(&new);
     change.signal(Signal::STOP);
-    overflow_log(old, &keys, "new");
-    let mut client = old.connect();
-    let (deleted, kept) = keys.split_at(1000);
-    for key in deleted {
-        client.ask(format!("delete {key}\r\n"), "DELETED\r\n");
-    }
+    let (deleted, written) = keys.split_at(500);
+    let delete = |key| (format!("delete {key}\r\n"), "DELETED\r\n".to_owned());
+    old.connect().ask_all(deleted.iter().map(delete));
+    ListClient::new(&[old]).set_all(written, "new");
     change.signal(Signal::CONT);
     let result = change.succeed();
-    assert_eq!(
-        (count(old, deleted), count(&new, deleted)),
-        (0, 0),
-        "{result}"
-    );
-    let mut new_client = new.connect();
-    for key in kept {
-        let is_old = owner(Rules::Ketama, &[old, &new], key).address() == old.address();
-        let client = if is_old { &mut client } else { &mut new_client };
-        assert_eq!(value(client, key).as_deref(), Some("new"), "{result}");
-    }
-}
-
-#[test]
-fn changes_that_the_log_of_the_new_node_has_dropped_are_not_undone() {
-    larder_test_support::long_running!();
-    let servers = cluster(1);
-    let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
-    let keys = fill(Rules::Ketama, &[old], &long_prefix("key"), 3000);
-    let both = [old, &new];
-    let moving = keys
-        .into_iter()
-        .filter(|key| owner(Rules::Ketama, &both, key).address() == new.address());
-    let moving: Vec<String> = moving.collect();
-    let words = [
-        "join",
-        &node(&new),
-        "--placement",
-        "ketama",
-        "--refresh",
-        "2",
-    ];
-    let change = RunningChange::start(old, &words);
-    await_nodes(&new, 2);
-    change.signal(Signal::STOP);
-    let (written, unchanged) = moving.split_at(moving.len() / 2);
-    overflow_log(&new, written, "new");
-    let (deleted, written) = written.split_at(written.len() / 2);
-    let mut client = new.connect();
-    for key in deleted {
-        client.ask(format!("delete {key}\r\n"), "DELETED\r\n");
-    }
-    change.signal(Signal::CONT);
-    let result = change.succeed();
-    assert_eq!(count(&new, deleted), 0, "{result}");
-    assert_eq!(count(&new, unchanged), unchanged.len(), "{result}");
-    // Nothing shows whether the old node had a newer value.
-    for key in written {
-        let value = value(&mut client, key);
-        assert!(value.is_none_or(|value| value == "new"), "{result}");
-    }
-    assert_eq!(count(old, &moving), 0, "{result}");
+    assert_eq!(count(old, deleted) + count(&new, deleted), 0, "{result}");
+    ListClient::new(&[old, &new]).expect(written, "new", &result);
 }

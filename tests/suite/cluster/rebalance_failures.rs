@@ -5,167 +5,413 @@ use rustix::process::Signal;
 
 use super::application::Application;
 use super::rebalance::{
-    REFRESH, RunningChange, await_items, await_nodes, check, cluster, count, fill, name, node,
-    start_join, start_on,
+    LastingServer, ListClient, REFRESH, RunningChange, await_items, check, cluster, connect, count,
+    fill, filled, name, node, owner, start_join, start_on,
 };
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
+use crate::support::process::wait_until;
 use crate::support::server::free_port;
 
-const KEY_COUNT: usize = 4000;
+const KEY_COUNT: usize = 2000;
+
+const UNCHANGED: &str = "stopped: the node list is unchanged";
+const PUBLISHED: &str = "stopped: the new node list is published";
+
+/// What doctor says about a closed share.
+const CLOSED: &str = "an interrupted rebalance has kept the moving keys closed";
+
+/// Runs a command on a cluster whose clients need no time to follow the list.
+#[track_caller]
+fn run(server: &Server, words: &[&str]) -> String {
+    let quick = ["--placement=ketama", "--refresh=0.1"];
+    larder_ok(&name(server), &[&["cluster"], words, &quick].concat())
+}
+
+fn doctor(server: &Server) -> String {
+    let output = larder(&name(server), &["doctor"], b"");
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+fn rebalance_state(server: &Server) -> Option<String> {
+    server.connect().find_stat("stats cluster", "rebalance")
+}
 
 #[track_caller]
-fn repeat_after_a_copy_is_interrupted_by(signal: Signal) {
+fn await_interruption(server: &Server) {
+    assert!(wait_until(
+        || rebalance_state(server).as_deref() == Some("interrupted")
+    ));
+}
+
+/// The keys that clients look for on this server, and the others.
+fn split(keys: &[String], server: &Server, list: &[&Server]) -> (Vec<String>, Vec<String>) {
+    let is_there = |key: &String| owner(Rules::Ketama, list, key).address() == server.address();
+    keys.iter().cloned().partition(is_there)
+}
+
+/// A join of a third node that has published its list, and would wait 90 seconds for the clients.
+struct PublishedJoin {
+    change: RunningChange,
+    /// They have the value `new`, which half of them have got through each list.
+    moving: Vec<String>,
+    staying: Vec<String>,
+}
+
+impl PublishedJoin {
+    fn start(all: [&Server; 3]) -> Self {
+        let keys = fill(Rules::Ketama, &all[..2], "key", 300);
+        let (moving, staying) = split(&keys, all[2], &all);
+        let mut change =
+            RunningChange::start_job(all[0], &["join", &node(all[2]), "--placement=ketama"]);
+        change.await_publication();
+        // The turn ends on the old nodes, so the new one has yet to get it.
+        let (first, second) = moving.split_at(moving.len() / 2);
+        ListClient::new(&all).set_all(first, "new");
+        ListClient::new(&all[..2]).set_all(second, "new");
+        Self {
+            change,
+            moving,
+            staying,
+        }
+    }
+}
+
+#[test]
+fn clients_do_not_notice_a_signal_before_the_publication() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
-    let new = Server::start_node(&["-m", "64"]);
-    let application = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT);
-    let running = application.start();
-    let join = ["join", &node(&new), "--placement", "pymemcache"];
-    let change = RunningChange::start(&servers[0], &[&join[..], &["--rate", "400"]].concat());
-    await_items(&new);
-    change.signal(signal);
-    assert!(!change.end().status.success());
-    // Clients write what has been copied.
-    let words = [&["cluster"], &join[..], &["--refresh", REFRESH]].concat();
-    let result = larder_json(&name(&servers[0]), &words);
+    let signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL];
+    let new = signals.map(|_| Server::start_node(&["-m", "64"]));
+    let running = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT).start();
+    for (signal, new) in signals.into_iter().zip(&new) {
+        let join = ["join", &node(new), "--placement=pymemcache", "--rate=100"];
+        let change = RunningChange::start_job(&servers[0], &join);
+        new.connect().await_stat("curr_items", |count| count >= 10);
+        change.signal(signal);
+        if signal == Signal::KILL {
+            change.fail("");
+        } else {
+            change.fail(UNCHANGED);
+            assert_eq!(
+                [&servers[0], &servers[1], new].map(rebalance_state),
+                [None, None, None]
+            );
+        }
+    }
+    let join = [
+        "cluster",
+        "join",
+        &node(&new[3]),
+        "--placement=pymemcache",
+        "--refresh",
+        REFRESH,
+    ];
+    let result = larder_json(&name(&servers[0]), &join);
     check(&mut running.stop(), &result);
 }
 
 #[test]
-fn a_change_that_was_stopped_can_be_repeated() {
+fn clean_abandons_a_join_that_was_killed_before_the_publication() {
     larder_test_support::long_running!();
-    // Like Ctrl-C, but not ignored where the tests run in the background.
-    repeat_after_a_copy_is_interrupted_by(Signal::TERM);
-}
-
-#[test]
-fn a_change_that_was_killed_can_be_repeated() {
-    larder_test_support::long_running!();
-    repeat_after_a_copy_is_interrupted_by(Signal::KILL);
-}
-
-/// Interrupts a change after the new list is published, and runs it again while clients still have the old list.
-#[track_caller]
-fn finish_after_the_publication(leaves: bool) {
-    let servers = cluster(3);
-    let new = Server::start_node(&["-m", "64"]);
-    let (first, new_node, last) = (&servers[0], node(&new), name(&servers[2]));
-    let application = Application::new(Rules::Pymemcache, first.address(), KEY_COUNT);
-    let running = application.start();
-    let (words, count) = match leaves {
-        true => (["leave", &last], 2),
-        false => (["join", &new_node], 4),
-    };
-    let words = [
-        &words[..],
-        &["--placement", "pymemcache", "--refresh", REFRESH],
-    ]
-    .concat();
-    let change = RunningChange::start(first, &words);
-    await_nodes(first, count);
+    let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
+    let keys = fill(Rules::Ketama, &[&old], "key", 3000);
+    let change = start_join(&old, &new, &[]);
+    await_items(&new);
     change.signal(Signal::KILL);
-    assert!(!change.end().status.success());
-    let result = larder_json(&name(first), &[&["cluster"], &words[..]].concat());
-    assert_eq!(result["nodes"], count, "{result}");
-    let mut application = running.stop();
-    check(&mut application, &result);
-    let after = application.sweep();
-    assert_eq!(after.old, 0, "{result}\n{after:?}");
-    // It is finished once.
-    let repeated = larder_ok(
-        &name(first),
-        &["cluster", "clean", "--dry-run", "--placement", "pymemcache"],
+    change.end();
+    await_interruption(&old);
+    let report = doctor(&old);
+    assert!(
+        report.contains("a rebalance was interrupted") && !report.contains(CLOSED),
+        "{report}"
     );
-    assert!(repeated.starts_with("0 of"), "{repeated}");
+
+    let result = run(&old, &["clean"]);
+    assert_eq!([&old, &new].map(rebalance_state), [None, None], "{result}");
+    assert_eq!(
+        [&old, &new].map(|server| count(server, &keys)),
+        [keys.len(), 0]
+    );
+}
+
+#[track_caller]
+fn hand_over_after_the_publication(signal: Signal) {
+    let servers = cluster(2);
+    let new = Server::start_node(&[]);
+    let all = [&servers[0], &servers[1], &new];
+    let PublishedJoin {
+        change,
+        moving,
+        staying,
+    } = PublishedJoin::start(all);
+    change.signal(signal);
+    change.fail(PUBLISHED);
+    let mut client = ListClient::new(&all);
+    client.expect(&moving, "new", "after the signal");
+    client.set_all(&moving, "newer");
+    ListClient::new(&all[..2]).expect_closed(&moving);
+
+    let result = run(all[0], &["join", &node(&new)]);
+    client.expect(&moving, "newer", &result);
+    client.expect(&staying, &filled(), &result);
+    assert_eq!(
+        all.map(|server| count(server, &moving)),
+        [0, 0, moving.len()]
+    );
+    assert_eq!(all.map(rebalance_state), [None, None, None]);
 }
 
 #[test]
-fn a_published_join_is_finished_by_the_same_command() {
+fn sigint_after_the_publication_loses_no_item() {
     larder_test_support::long_running!();
-    finish_after_the_publication(false);
+    hand_over_after_the_publication(Signal::INT);
 }
 
 #[test]
-fn a_published_leave_is_finished_by_the_same_command() {
+fn sigterm_after_the_publication_loses_no_item() {
     larder_test_support::long_running!();
-    finish_after_the_publication(true);
+    hand_over_after_the_publication(Signal::TERM);
+}
+
+#[test]
+fn sighup_after_the_publication_loses_no_item() {
+    larder_test_support::long_running!();
+    hand_over_after_the_publication(Signal::HUP);
+}
+
+#[test]
+fn sigtstp_suspends_the_command_only_after_the_rebalance() {
+    larder_test_support::long_running!();
+    let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
+    let both = [&old, &new];
+    let keys = fill(Rules::Ketama, &[&old], "key", 100);
+    let join = [
+        "join",
+        &node(&new),
+        "--placement=ketama",
+        "--refresh",
+        REFRESH,
+    ];
+    let mut change = RunningChange::start_job(&old, &join);
+    change.await_publication();
+    change.signal(Signal::TSTP);
+    // Each of these needs the command to pass the turn.
+    let mut client = ListClient::new(&both);
+    client.set_all(&keys, "1");
+    ListClient::new(&[&old]).set_all(&keys, "2");
+    client.set_all(&keys, "3");
+
+    assert!(wait_until(|| change.is_suspended()));
+    assert_eq!(both.map(rebalance_state), [None, None]);
+    client.expect(&keys, "3", "while suspended");
+    change.signal(Signal::CONT);
+    change.succeed();
+}
+
+#[track_caller]
+fn kill_after_the_publication(cleans: bool) {
+    let servers = cluster(2);
+    let new = Server::start_node(&[]);
+    let all = [&servers[0], &servers[1], &new];
+    let PublishedJoin {
+        change,
+        moving,
+        staying,
+    } = PublishedJoin::start(all);
+    change.signal(Signal::KILL);
+    change.end();
+    all.into_iter().for_each(await_interruption);
+    let mut client = ListClient::new(&all);
+    client.expect_closed(&moving);
+    ListClient::new(&all[..2]).expect_closed(&moving);
+    client.expect(&staying, &filled(), "after the kill");
+    let report = doctor(&new);
+    assert!(
+        report.contains(CLOSED) && report.contains("`larder cluster clean`"),
+        "{report}"
+    );
+
+    let result = match cleans {
+        true => run(all[0], &["clean"]),
+        false => run(all[0], &["join", &node(&new)]),
+    };
+    assert_eq!(all.map(rebalance_state), [None, None, None], "{result}");
+    assert_eq!(all.map(|server| count(server, &moving)), [0; 3], "{result}");
+    client.set_all(&moving, "newer");
+    client.expect(&staying, &filled(), &result);
+    assert!(!doctor(&new).contains("rebalance"));
+}
+
+#[test]
+fn sigkill_after_the_publication_closes_the_moving_keys_until_the_command_is_repeated() {
+    larder_test_support::long_running!();
+    kill_after_the_publication(false);
+}
+
+#[test]
+fn clean_opens_the_keys_that_sigkill_has_closed() {
+    larder_test_support::long_running!();
+    kill_after_the_publication(true);
+}
+
+#[test]
+fn a_leave_that_is_killed_and_repeated_under_load_gives_no_stale_value() {
+    larder_test_support::long_running!();
+    let servers = cluster(3);
+    let first = name(&servers[0]);
+    let running = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT).start();
+    let leave = [
+        "leave",
+        &name(&servers[2]),
+        "--placement=pymemcache",
+        "--refresh",
+        REFRESH,
+    ];
+    let mut change = RunningChange::start(&servers[0], &leave);
+    change.await_publication();
+    change.signal(Signal::KILL);
+    change.fail("");
+    let result = larder_json(&first, &[&["cluster"], &leave[..]].concat());
+    assert_eq!(result["nodes"], 2, "{result}");
+    assert_eq!(result["moved"]["interrupted"], true, "{result}");
+    let mut application = running.stop();
+    let (live, after) = (application.counts, application.sweep());
+    assert_eq!((live.old, after.old), (0, 0), "{live:?} {after:?}");
+    application.rewrite();
+    assert!(application.counts.errors == 0 && application.sweep().is_faultless());
 }
 
 #[test]
 fn a_second_change_at_the_same_time_is_refused() {
     larder_test_support::long_running!();
-    let servers = cluster(1);
-    let new = [(); 2].map(|()| Server::start_node(&["-m", "64"]));
-    let keys = fill(Rules::Ketama, &[&servers[0]], "key", 3000);
-    // This takes about 20 seconds, so that it still runs when a busy machine has started the second command.
-    let first = ["join", &node(&new[0]), "--placement", "ketama"];
-    let slowly = ["--rate", "75", "--refresh", "0.1"];
-    let change = RunningChange::start(&servers[0], &[first, slowly].concat());
-    await_items(&new[0]);
-    let join = ["cluster", "join", &node(&new[1]), "--placement", "ketama"];
-    larder_fails(
-        &name(&servers[0]),
-        &join,
-        1,
-        "another rebalance of this cluster is running",
-    );
-    change.succeed();
-    assert_eq!(count(&new[1], &keys), 0);
-    larder_ok(
-        &name(&servers[0]),
-        &[&join[..], &["--refresh", "0.1"]].concat(),
-    );
+    let servers = cluster(2);
+    let new = [(); 2].map(|()| Server::start_node(&[]));
+    let all = [&servers[0], &servers[1], &new[0]];
+    let join = PublishedJoin::start(all);
+    for words in [
+        &["join", &node(&new[0])][..],
+        &["join", &node(&new[1])],
+        &["clean"],
+    ] {
+        let words = [&["cluster"], words, &["--placement=ketama"]].concat();
+        larder_fails(
+            &name(all[0]),
+            &words,
+            1,
+            "another rebalance of this cluster is running",
+        );
+    }
+    let mut client = ListClient::new(&all);
+    client.set(&join.moving[0], "new");
+    client.expect(&join.moving, "new", "after the refusals");
 }
 
-/// Kills a server after a change has begun to copy, or has published the list. Then the same command works.
-#[track_caller]
-fn repeat_without(lost: usize, is_published: bool) {
-    let mut servers = cluster(2);
-    servers.push(start_on(free_port()));
+#[test]
+fn a_join_is_repeated_after_an_old_node_has_restarted_during_the_copy() {
+    larder_test_support::long_running!();
+    let lasting = LastingServer::new();
+    let mut servers = [
+        Server::start_node(&[]),
+        lasting.start(&[]),
+        Server::start_node(&[]),
+    ];
+    connect(&servers[..2]);
     let keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 3000);
-    let first = name(&servers[0]);
-    let join = ["join", &node(&servers[2]), "--placement", "ketama"];
-    let (change, state) = if is_published {
-        // In this time, the server could return.
-        let join = [&join[..], &["--refresh", "5"]].concat();
-        let change = RunningChange::start(&servers[0], &join);
-        await_nodes(&servers[0], 3);
-        (change, "the new node list is published")
-    } else {
-        let change = start_join(&servers[0], &servers[2], &[]);
-        await_items(&servers[2]);
-        (change, "the node list is unchanged")
+    let change = start_join(&servers[0], &servers[2], &[]);
+    await_items(&servers[2]);
+    LastingServer::stop(&mut servers[1]);
+    change.fail(UNCHANGED);
+    servers[1] = lasting.start(&[]);
+
+    let all = servers.each_ref();
+    let result = run(all[0], &["join", &node(all[2])]);
+    // Only the keys that move from the restarted node may be lost.
+    let (restarted, others) = split(&keys, all[1], &all[..2]);
+    let (moving, staying) = split(&restarted, all[2], &all);
+    let mut client = ListClient::new(&all);
+    client.expect(&[others, staying].concat(), &filled(), &result);
+    client.set_all(&moving, "new");
+    assert_eq!(all.map(rebalance_state), [None, None, None]);
+}
+
+/// Restarts a node with its items. The shares of the other nodes go on.
+#[track_caller]
+fn restart_after_the_publication(index: usize) {
+    let lasting = [(); 3].map(|()| LastingServer::new());
+    let mut servers = lasting.each_ref().map(|it| it.start(&[]));
+    connect(&servers[..2]);
+    let PublishedJoin {
+        mut change,
+        moving,
+        staying,
+    } = PublishedJoin::start(servers.each_ref());
+    let (lost, kept) = match index {
+        2 => (moving, Vec::new()),
+        _ => split(&moving, &servers[index], &[&servers[0], &servers[1]]),
     };
-    drop(servers.remove(lost));
-    let output = change.end();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success(), "{errors}");
-    assert!(errors.contains(state), "{errors}");
-    let words = [&["cluster"], &join[..], &["--refresh", "0.1"]].concat();
-    let output = larder(&first, &[&words[..], &["--json"]].concat(), b"");
-    // A node that died before the list was published has not got it.
-    assert_eq!(output.status.code(), Some(i32::from(!is_published)));
-    let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    assert_eq!(result["nodes"], 3, "{result}");
-    let left = servers.iter().map(|server| count(server, &keys));
-    // A third is lost with its server, and the rest is there once.
-    assert!((1000..2500).contains(&left.sum::<usize>()), "{result}");
+    LastingServer::stop(&mut servers[index]);
+    change.await_message(&format!("lost contact with {}", node(&servers[index])));
+    servers[index] = lasting[index].start(&[]);
+
+    let all = servers.each_ref();
+    let (mut early, mut late) = (ListClient::new(&all), ListClient::new(&all[..2]));
+    // The command lets the target serve as soon as the source is closed for good.
+    for key in &lost {
+        let set = format!("set {key} 0 0 5\r\nnewer");
+        assert!(wait_until(
+            || early.connection(key).command(&set) == "STORED"
+        ));
+    }
+    late.expect_closed(&lost);
+    early.expect(&kept, "new", "after the restart");
+    late.set_all(&kept, "newer");
+
+    change.signal(Signal::TERM);
+    change.fail(PUBLISHED);
+    let result = run(all[0], &["join", &node(all[2])]);
+    early.expect(&[lost, kept].concat(), "newer", &result);
+    early.expect(&staying, &filled(), &result);
 }
 
 #[test]
-fn a_join_is_repeated_after_an_old_node_has_died_during_the_copy() {
+fn an_old_node_that_restarts_after_the_publication_serves_no_stale_value() {
     larder_test_support::long_running!();
-    repeat_without(1, false);
+    restart_after_the_publication(1);
 }
 
 #[test]
-fn a_join_is_finished_after_an_old_node_has_died() {
+fn a_new_node_that_restarts_after_the_publication_serves_no_stale_value() {
     larder_test_support::long_running!();
-    repeat_without(1, true);
+    restart_after_the_publication(2);
 }
 
 #[test]
-fn a_join_is_finished_after_the_new_node_has_died() {
+fn a_new_node_that_dies_after_the_publication_can_be_removed_again() {
     larder_test_support::long_running!();
-    repeat_without(2, true);
+    let servers = cluster(2);
+    let old = [&servers[0], &servers[1]];
+    let new = start_on(free_port());
+    let keys = fill(Rules::Ketama, &old, "key", 300);
+    let (moving, staying) = split(&keys, &new, &[old[0], old[1], &new]);
+    let join = [
+        "join",
+        &node(&new),
+        "--placement=ketama",
+        "--refresh",
+        REFRESH,
+    ];
+    let mut change = RunningChange::start(old[0], &join);
+    change.await_publication();
+    let address = name(&new);
+    drop(new);
+    change.fail("or remove it with `larder cluster leave`");
+
+    let result = run(old[0], &["leave", &address]);
+    let mut client = ListClient::new(&old);
+    client.expect(&staying, &filled(), &result);
+    // The dead node may have acknowledged writes.
+    assert_eq!(old.map(|server| count(server, &moving)), [0; 2], "{result}");
+    client.set_all(&moving, "new");
 }

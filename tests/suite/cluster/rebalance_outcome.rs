@@ -1,17 +1,14 @@
 //! What a rebalance does on a quiet cluster, and when it reports success.
 
-use std::process::Output;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder::cluster::placement::Client as Rules;
 
-use super::rebalance::{
-    RunningChange, cluster, connect, count, fill, fill_with, name, node, owner, start_on,
-};
-use crate::support::Server;
-use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
-use crate::support::random::SeededRandom;
+use super::rebalance::{RunningChange, cluster, connect, count, fill, name, node, owner, start_on};
+use crate::support::cli::{larder_fails, larder_json, larder_ok};
+use crate::support::process::wait_until;
 use crate::support::server::free_port;
+use crate::support::{Server, path_text, text_file};
 
 const RULES: Rules = Rules::Gomemcache;
 
@@ -27,29 +24,9 @@ fn stored_count(servers: &[&Server], keys: &[String]) -> usize {
     servers.iter().map(|server| count(server, keys)).sum()
 }
 
-/// Runs a command, and sends each request to its server over and over until the command exits.
-fn run_with_requests(first: &Server, words: &[&str], requests: &[(&Server, String)]) -> Output {
-    let mut clients: Vec<_> = requests.iter().map(|it| it.0.connect()).collect();
-    let mut change = RunningChange::start(first, &[words, &NAMED].concat());
-    while !change.has_ended() {
-        for (client, (_, request)) in clients.iter_mut().zip(requests) {
-            // Not `Client::list`, which rejects the empty line of a node list.
-            client.send(format!("{request}\r\n"));
-            while client.line() != "END" {}
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    change.end()
-}
-
-#[track_caller]
-fn expect_late_clients(output: &Output, server: &Server) {
-    let text = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{text} {errors}");
-    let expected = format!("{}: clients still use the old node list", name(server));
-    assert!(errors.contains(&expected), "{errors}");
-    assert!(!text.contains("can be stopped"), "{text}");
+fn node_count(server: &Server) -> usize {
+    let list = larder_json(&name(server), &["cluster", "nodes"]);
+    list["nodes"].as_array().expect("nodes").len()
 }
 
 #[test]
@@ -67,113 +44,57 @@ fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
 }
 
 #[test]
-fn a_nearly_empty_cluster_can_be_changed_repeatedly_without_a_placement() {
-    larder_test_support::long_running!();
+fn several_nodes_join_in_one_rebalance() {
     let servers = cluster(2);
+    let new = [(); 2].map(|()| Server::start_node(&[]));
+    let all = [&servers[0], &servers[1], &new[0], &new[1]];
+    let keys = fill(RULES, &all[..2], "key", 100);
+    let join = ["cluster", "join", &node(&new[0]), &node(&new[1])];
+    let result = larder_json(&name(all[0]), &[&join[..], &NAMED].concat());
+    assert_eq!(result["moved"]["items"], keys.len(), "{result}");
+    assert_eq!(all.map(node_count), [4; 4]);
+    assert_eq!(stored_count(&all, &keys), keys.len(), "{result}");
+    assert!(keys.iter().all(|key| value(&all, key).is_some()));
+}
+
+/// Lets a node join servers with these numbers of keys, which is refused with this message.
+#[track_caller]
+fn expect_refused_join(listed_count: usize, key_count: usize, words: &[&str], message: &str) {
+    let servers = cluster(listed_count);
+    let old = Vec::from_iter(&servers);
+    let keys = fill(RULES, &old, "key", key_count);
     let new = Server::start_node(&[]);
-    let all = [&servers[0], &servers[1], &new];
-    let keys = fill(RULES, &all[..2], "key", 30);
-    let first = name(all[0]);
-    let joined = larder_json(&first, &["cluster", "join", &node(&new), "--refresh=0.1"]);
-    assert_eq!(joined["moved"]["certain"], false, "{joined}");
-    assert!(joined["moved"]["copied"].as_u64() <= Some(30), "{joined}");
-
-    let mut expected = Vec::new();
-    for (number, key) in keys.iter().enumerate() {
-        let mut client = owner(RULES, &all, key).connect();
-        match number % 3 {
-            0 => client.ask(format!("set {key} 0 0 3\r\nnew\r\n"), "STORED\r\n"),
-            1 => client.ask(format!("delete {key}\r\n"), "DELETED\r\n"),
-            _ => assert!(value(&all, key).is_some(), "{joined}"),
-        };
-        expected.push(value(&all, key));
-    }
-    let left = larder_ok(&first, &["cluster", "leave", &name(&new), "--refresh=0.1"]);
-    let found: Vec<_> = keys.iter().map(|key| value(&all[..2], key)).collect();
-    assert_eq!(found, expected, "{left}");
-
-    larder_ok(&first, &["cluster", "clean", NAMED[0]]);
-    assert_eq!(stored_count(&all[..2], &keys), 20);
+    let join = ["cluster", "join", &node(&new), "--refresh=0.1"];
+    larder_fails(&name(old[0]), &[&join, words].concat(), 1, message);
+    assert_eq!(node_count(old[0]), listed_count);
+    assert_eq!(stored_count(&old, &keys), key_count);
 }
 
 #[test]
-fn a_rebalance_warns_if_it_keeps_keys_for_schemes_that_disagree() {
+fn a_nearly_empty_cluster_needs_a_placement_and_names_the_likely_one() {
     larder_test_support::long_running!();
-    let servers = cluster(2);
-    fill(RULES, &[&servers[0], &servers[1]], "key", 30);
-    let new = Server::start_node(&[]);
-    let warns = |words: &[&str]| {
-        let join = ["cluster", "join", &node(&new)];
-        let output = larder(
-            &name(&servers[0]),
-            &[&join, &NAMED[..], words].concat(),
-            b"",
-        );
-        let errors = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{errors}");
-        errors.contains("stale values")
-    };
-    assert!(!warns(&["--dry-run"]));
-    assert!(warns(&["--placement=dalli", "--dry-run"]));
-    assert!(warns(&["--placement=dalli"]));
-}
-
-/// Three nodes, of which the last has joined for all hashing schemes, and their keys.
-fn cluster_with_duplicates() -> (Vec<Server>, Vec<String>) {
-    let mut servers = cluster(2);
-    let keys = fill(RULES, &[&servers[0], &servers[1]], "key", 30);
-    servers.push(start_on(free_port()));
-    let join = ["cluster", "join", &node(&servers[2]), "--refresh=0.1"];
-    let joined = larder_json(&name(&servers[0]), &join);
-    assert_eq!(joined["moved"]["certain"], false, "{joined}");
-    (servers, keys)
-}
-
-/// Removes the last node after `lose_items`, and checks that the keys of the other nodes are kept.
-fn leave_with_incomplete_duplicates(lose_items: fn(&mut Vec<Server>)) {
-    let (mut servers, mut keys) = cluster_with_duplicates();
-    let (first, last) = (name(&servers[0]), name(&servers[2]));
-    let all: Vec<_> = servers.iter().collect();
-    keys.retain(|key| name(owner(RULES, &all, key)) != last);
-    lose_items(&mut servers);
-
-    let leave = ["cluster", "leave", &last, "--refresh=0.1"];
-    larder_fails(&first, &leave, 1, "name the clients with --placement");
-    larder_ok(&first, &[&leave[..], &NAMED[..1]].concat());
-    let rest = [&servers[0], &servers[1]];
-    assert!(keys.iter().all(|key| value(&rest, key).is_some()));
+    expect_refused_join(
+        2,
+        30,
+        &[],
+        "name the clients with --placement, probably gomemcache",
+    );
 }
 
 #[test]
-fn the_duplicates_of_a_failed_node_do_not_count_as_deleted() {
+fn a_single_node_needs_a_placement_because_its_keys_fit_every_scheme() {
     larder_test_support::long_running!();
-    leave_with_incomplete_duplicates(|servers| drop(servers.pop()));
+    expect_refused_join(1, 100, &[], "name the clients with --placement");
 }
 
 #[test]
-fn the_duplicates_of_a_flushed_node_do_not_count_as_deleted() {
-    larder_test_support::long_running!();
-    leave_with_incomplete_duplicates(|servers| servers[2].connect().ask("flush_all\r\n", "OK\r\n"));
-}
-
-#[test]
-fn unrecorded_orphans_are_not_migrated_for_all_hashing_schemes() {
-    larder_test_support::long_running!();
-    for (count, is_rewritten) in [(20, true), (150, false)] {
-        let servers = cluster(2);
-        let new = Server::start_node(&[]);
-        fill(RULES, &[&servers[0]], "key", count);
-        if is_rewritten {
-            fill(RULES, &[&servers[0], &servers[1]], "key", count);
-        }
-        let join = ["cluster", "join", &node(&new), "--refresh=0.1"];
-        larder_fails(
-            &name(&servers[0]),
-            &join,
-            1,
-            "name the clients with --placement",
-        );
-    }
+fn schemes_that_disagree_are_refused() {
+    expect_refused_join(
+        2,
+        30,
+        &[NAMED[0], "--placement=dalli"],
+        "use --no-move if clients use several",
+    );
 }
 
 #[test]
@@ -191,21 +112,6 @@ fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
 }
 
 #[test]
-fn a_join_for_all_hashing_schemes_stops_if_the_items_do_not_fit() {
-    larder_test_support::long_running!();
-    // The keys of a single node fit every scheme.
-    let old = Server::start_node(&["-m", "64"]);
-    let new = Server::start_node(&["-m", "4"]);
-    let mut random = SeededRandom::from_seed(1);
-    let keys = fill_with(RULES, &[&old], "key", 5000, |size| random.text(size));
-    let join = ["cluster", "join", &node(&new), "--refresh=0.1"];
-    larder_fails(&name(&old), &join, 1, "name the clients with --placement");
-    assert_eq!(count(&new, &keys), 0);
-    let list = larder_json(&name(&old), &["cluster", "nodes"]);
-    assert_eq!(list["nodes"].as_array().map(Vec::len), Some(1), "{list}");
-}
-
-#[test]
 fn a_quiet_cluster_can_be_cleaned_after_a_change_without_migration() {
     larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start_node(&[]));
@@ -216,48 +122,53 @@ fn a_quiet_cluster_can_be_cleaned_after_a_change_without_migration() {
     larder_ok(&first, &["cluster", "join", &node(all[2]), "--no-move"]);
     let reachable = keys.iter().filter(|key| value(&all, key).is_some()).count();
 
-    let output = larder(&first, &["cluster", "leave", &name(all[2])], b"");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{errors}");
-    assert!(errors.contains("--placement"), "{errors}");
-    assert!(!errors.contains("--no-move"), "{errors}");
+    let leave = ["cluster", "leave", &name(all[2])];
+    larder_fails(&first, &leave, 1, "name the clients with --placement");
 
     larder_ok(&first, &["cluster", "clean", NAMED[0]]);
     assert_eq!(stored_count(&all, &keys), reachable);
 }
 
 #[test]
-fn leave_fails_until_clients_have_left_the_node_but_ignores_monitoring() {
+fn leave_waits_until_clients_have_left_the_node_but_ignores_monitoring() {
     larder_test_support::long_running!();
     let servers = cluster(2);
     let all = [&servers[0], &servers[1]];
     let keys = fill(RULES, &all, "key", 100);
     let is_leaving = |key: &&String| name(owner(RULES, &all, key)) == name(all[1]);
     let hot = keys.iter().find(is_leaving).expect("a key");
-    let leave = ["leave", &name(all[1])];
-    let output = run_with_requests(all[0], &leave, &[(all[1], format!("get {hot}"))]);
-    expect_late_clients(&output, all[1]);
+    let mut change = RunningChange::start(all[0], &["leave", &name(all[1]), NAMED[0], NAMED[1]]);
 
-    let late_write = format!("set {hot} 0 0 4\r\nlate\r\n");
-    all[1].connect().ask(late_write, "STORED\r\n");
-    let monitoring = ["stats", "config get cluster", "get health"];
-    let monitoring = monitoring.map(|request| all.map(|server| (server, request.to_owned())));
-    let output = run_with_requests(all[0], &leave, monitoring.as_flattened());
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success(), "{output:?}");
+    let is_named = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut client = all[1].connect();
+            wait_until(|| {
+                client.ask(format!("mg {hot}\r\n"), "HD\r\n");
+                is_named.load(Ordering::Relaxed)
+            });
+            client.ask(format!("set {hot} 0 0 4\r\nlate\r\n"), "STORED\r\n");
+        });
+        let late = "clients still use the old node list, and request the key";
+        change.await_message(&format!("{}: {late} {hot}", name(all[1])));
+        is_named.store(true, Ordering::Relaxed);
+    });
+
+    let mut clients = all.map(Server::connect);
+    assert!(wait_until(|| {
+        for client in &mut clients {
+            for request in ["stats", "config get cluster", "get health"] {
+                // Not `Client::list`, which rejects the empty line of a node list.
+                client.send(format!("{request}\r\n"));
+                while client.line() != "END" {}
+            }
+        }
+        change.has_ended()
+    }));
+    let text = change.succeed();
     assert!(text.contains("can be stopped now"), "{text}");
     assert_eq!(value(&all[..1], hot).as_deref(), Some("late"));
-    assert_eq!(count(all[0], &keys), keys.len());
-}
-
-#[test]
-fn join_fails_and_keeps_the_items_of_clients_with_the_old_list() {
-    let (old, new) = (Server::start_node(&[]), Server::start_node(&[]));
-    let keys = fill(RULES, &[&old], "key", 20);
-    let requests = [(&old, format!("get {}", keys.join(" ")))];
-    let output = run_with_requests(&old, &["join", &node(&new)], &requests);
-    expect_late_clients(&output, &old);
-    assert_eq!(count(&old, &keys), keys.len());
+    assert_eq!(all.map(|server| count(server, &keys)), [keys.len(), 0]);
 }
 
 #[test]
@@ -268,45 +179,43 @@ fn a_change_fails_until_every_node_has_the_list() {
     let entry = format!("127.0.0.1|127.0.0.1|{port}");
     let missed = format!("127.0.0.1:{port}: did not get the new node list");
     let replace = ["cluster", "replace", &name(&servers[1]), &entry];
-    larder_fails(&first, &replace, 1, &missed);
+    larder_fails(&first, &replace, 1, "Start it first");
+    larder_fails(&first, &[&replace[..], &["--no-move"]].concat(), 1, &missed);
     larder_fails(&first, &["cluster", "join", &entry], 1, &missed);
 
     let new = start_on(port);
     larder_ok(&first, &replace);
-    let list = larder_json(&name(&new), &["cluster", "nodes"]);
-    assert_eq!(list["nodes"].as_array().map(Vec::len), Some(2), "{list}");
+    assert_eq!(node_count(&new), 2);
 }
 
 #[test]
-fn a_repeated_change_still_fails_for_a_node_that_never_got_the_list() {
-    larder_test_support::long_running!();
-    let mut servers = Vec::from([(); 3].map(|()| start_on(free_port())));
-    connect(&servers);
-    fill(RULES, &Vec::from_iter(&servers), "key", 100);
-    let missed = format!("{}: did not get the new node list", name(&servers[2]));
-    servers.pop();
-    let leave = ["leave", &name(&servers[1])];
-    let output = run_with_requests(
-        &servers[0],
-        &leave,
-        &[(&servers[1], "get probe".to_owned())],
-    );
-    expect_late_clients(&output, &servers[1]);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(errors.contains("requests for the key probe"), "{errors}");
-
-    let leave = [&["cluster"], &leave[..], &NAMED].concat();
-    larder_fails(&name(&servers[0]), &leave, 1, &missed);
+fn a_migration_is_refused_while_a_remaining_node_is_down() {
+    let mut servers = cluster(3);
+    let keys = fill(RULES, &Vec::from_iter(&servers), "key", 100);
+    let down = node(&servers.remove(2));
+    let new = Server::start_node(&[]);
+    let rest = [&servers[0], &servers[1]];
+    let before = stored_count(&rest, &keys);
+    for change in [["leave", &name(rest[1])], ["join", &node(&new)]] {
+        let words = [&["cluster"], &change[..], &NAMED].concat();
+        for message in [&format!("{down} does not answer"), "--no-move"] {
+            larder_fails(&name(rest[0]), &words, 1, message);
+        }
+    }
+    assert_eq!(rest.map(node_count), [3; 2]);
+    assert_eq!(stored_count(&rest, &keys), before);
 }
 
 #[test]
-fn items_for_a_node_that_is_down_are_not_blamed_on_its_memory() {
-    let mut servers = Vec::from([(); 3].map(|()| start_on(free_port())));
-    connect(&servers);
-    fill(RULES, &Vec::from_iter(&servers), "key", 100);
-    servers.pop();
-    let output = run_with_requests(&servers[0], &["leave", &name(&servers[1])], &[]);
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("its new node does not answer"), "{text}");
-    assert!(!text.contains("is full"), "{text}");
+fn a_migration_is_refused_if_a_node_has_no_state_file() {
+    let port = free_port();
+    let file = text_file(&format!("127.0.0.1|127.0.0.1|{port}\n"));
+    let flag = format!("--cluster-file={}", path_text(file.path()));
+    let old = Server::start_bare(&["-l127.0.0.1", &format!("-p{port}"), "-U0", &flag]);
+    let new = Server::start_node(&[&flag]);
+    let keys = fill(RULES, &[&old], "key", 10);
+    let join = ["cluster", "join", &node(&new), NAMED[0]];
+    let message = "it would forget a rebalance in a restart: start it with --cluster-state FILE";
+    larder_fails(&name(&old), &join, 2, &format!("{}: {message}", node(&old)));
+    assert_eq!(count(&old, &keys), keys.len());
 }

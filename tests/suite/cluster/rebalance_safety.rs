@@ -1,30 +1,24 @@
 //! Rebalancing keeps concurrent writes and never brings back stale values, even with two node lists in use, little
 //! traffic, two operators, skewed clocks, or the wrong hashing scheme.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
 
-use larder::cluster::placement::{Client as Rules, Placement};
-use larder::cluster::{Node, NodeList};
+use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
 use super::application::Application;
 use super::rebalance::{
-    RunningChange, await_items, await_nodes, cluster, connect, count, fill, name, node, owner,
+    LastingServer, ListClient, RunningChange, await_items, cluster, connect, count, fill, filled,
+    keys_on, name, node, owner,
 };
 use super::sampling::sampled_fails;
 use crate::support::cli::{larder_fails, larder_ok};
 use crate::support::packet::{Packet, Reply, opcode};
 use crate::support::process::wait_until;
-use crate::support::server::free_port;
-use crate::support::{Client, Server};
+use crate::support::{Server, path_text, text_file};
 
 /// For clusters without requests, whose clients need no time to follow the list.
 const QUICK: [&str; 4] = ["--placement", "ketama", "--refresh", "0.1"];
-
-/// The values of [`fill`].
-fn filled() -> String {
-    "v".repeat(1000)
-}
 
 /// Adds a node to a cluster without requests.
 #[track_caller]
@@ -34,225 +28,80 @@ fn join(server: &Server, new: &Server) -> String {
     larder_ok(&name(server), &words)
 }
 
-/// A client that never asks for another node list.
-struct ListClient {
-    placement: Placement,
-    connections: Vec<Client>,
-}
-
-impl ListClient {
-    fn new(servers: &[&Server]) -> Self {
-        let nodes: Vec<Node> = servers
-            .iter()
-            .map(|it| node(it).parse().expect("a node"))
-            .collect();
-        let list = NodeList::new(1, nodes).expect("a list");
-        let connect = |node: &Node| {
-            let ip = node.ip().expect("an address");
-            Client::tcp(SocketAddr::new(ip, node.port()))
-        };
-        Self {
-            placement: Placement::new(Rules::Ketama, list.nodes(), &[]),
-            connections: list.nodes().iter().map(connect).collect(),
-        }
-    }
-
-    fn owner(&self, key: &str) -> usize {
-        self.placement.owner(key.as_bytes()).expect("a node")
-    }
-
-    fn connection(&mut self, key: &str) -> &mut Client {
-        let owner = self.owner(key);
-        &mut self.connections[owner]
-    }
-
-    fn set(&mut self, key: &str, value: &str) {
-        let request = format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
-        self.connection(key).ask(request, "STORED\r\n");
-    }
-
-    fn get(&mut self, key: &str) -> Option<String> {
-        let lines = self.connection(key).list(&format!("get {key}"));
-        lines.into_iter().nth(1)
-    }
-
-    /// All keys have this value. `result` explains a failure.
-    #[track_caller]
-    fn expect(&mut self, keys: &[String], value: &str, result: &str) {
-        let values: Vec<String> = keys.iter().filter_map(|key| self.get(key)).collect();
-        let old = values.iter().filter(|found| *found != value).count();
-        let misses = keys.len() - values.len();
-        assert_eq!((misses, old), (0, 0), "misses and old values: {result}");
-    }
-}
-
-/// Keys that clients with the new list look for on this server.
-fn keys_on(server: &Server, all: &[&Server], prefix: &str, count: usize) -> Vec<String> {
-    let keys = (0..).map(|number| format!("{prefix}:{number}"));
-    let is_there = |key: &String| owner(Rules::Ketama, all, key).address() == server.address();
-    keys.filter(is_there).take(count).collect()
-}
-
 #[test]
 fn sessions_locks_and_counters_are_the_same_for_clients_with_the_old_and_the_new_list() {
     larder_test_support::long_running!();
-    const ROUNDS: usize = 6;
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
-    let (first, second) = (&servers[0], &servers[1]);
-    let all = [first, second, &new];
-    let mut clients = [ListClient::new(&[first, second]), ListClient::new(&all)];
-    let keys = |prefix| keys_on(&new, &all, prefix, 100);
-    let (sessions, locks, counters) = (keys("session"), keys("lock"), keys("counter"));
-    for key in &counters {
-        clients[0].set(key, "0");
-    }
-    let join = ["join", &node(&new), "--placement", "ketama"];
-    let change = RunningChange::start(first, &join);
-    all.iter().for_each(|server| await_nodes(server, 3));
+    let all = [&servers[0], &servers[1], &new];
+    let mut clients = [ListClient::new(&all[..2]), ListClient::new(&all)];
+    let keys = keys_on(&new, &all, "key", 20);
+    clients[0].set_all(&keys, "0");
+    let mut change = RunningChange::start(all[0], &["join", &node(&new), "--placement=ketama"]);
+    change.await_publication();
 
-    // Changes are copied in their order, so the last one of each old node shows that all have arrived.
-    let last = keys("~last");
-    let last = [0, 1].map(|owner| last.iter().find(|key| clients[0].owner(key) == owner));
-    let last = last.map(|key| key.expect("a key").clone());
-    for round in 1..=ROUNDS {
-        let value = round.to_string();
-        let [writer, reader] = &mut clients;
-        for key in &sessions {
-            writer.set(key, &value);
-        }
-        for key in &locks {
-            let request = format!("add {key} 0 60 1\r\nw\r\n");
-            writer.connection(key).ask(request, "STORED\r\n");
-        }
-        for key in &counters {
-            let request = format!("incr {key} 1\r\n");
-            writer.connection(key).ask(request, format!("{value}\r\n"));
-        }
-        for key in &last {
-            writer.set(key, &value);
-            assert!(wait_until(|| reader.get(key).as_ref() == Some(&value)));
-        }
-        reader.expect(&sessions, &value, "sessions");
-        reader.expect(&counters, &value, "counters");
-        for key in &locks {
-            let connection = reader.connection(key);
-            connection.ask(format!("add {key} 0 60 1\r\nr\r\n"), "NOT_STORED\r\n");
-            connection.ask(format!("delete {key}\r\n"), "DELETED\r\n");
-        }
-        for key in &last {
-            reader.set(key, "released");
-            assert!(wait_until(|| writer.get(key).as_deref() == Some("released")));
-        }
-        // Each client takes a lock again that the other one has released.
-        if round % 2 == 0 {
+    // Each write depends on the one just before, which went through the other list.
+    for key in &keys {
+        let exchanges = [
+            (format!("incr {key} 1"), "1"),
+            (format!("incr {key} 1"), "2"),
+            (format!("set {key} 0 0 1\r\n0"), "STORED"),
+            (format!("incr {key} 5"), "5"),
+            (format!("delete {key}"), "DELETED"),
+            (format!("add {key} 0 60 1\r\na"), "STORED"),
+            (format!("add {key} 0 60 1\r\nb"), "NOT_STORED"),
+            (format!("append {key} 0 0 1\r\nc"), "STORED"),
+            (format!("append {key} 0 0 1\r\nd"), "STORED"),
+        ];
+        for (request, reply) in exchanges {
+            assert_eq!(
+                clients[0].connection(key).command(&request),
+                reply,
+                "{request}"
+            );
             clients.reverse();
         }
-    }
-
-    // It would follow the clients for 90 seconds.
-    change.signal(Signal::TERM);
-    change.end();
-}
-
-/// Server with a fixed port, whose items and node list outlive a restart.
-struct LastingServer {
-    folder: tempfile::TempDir,
-    port: u16,
-}
-
-impl LastingServer {
-    fn new() -> Self {
-        Self {
-            folder: tempfile::tempdir().expect("a temporary folder"),
-            port: free_port(),
-        }
-    }
-
-    fn start(&self) -> Server {
-        let file = |name| self.folder.path().join(name).display().to_string();
-        let port = format!("-p{}", self.port);
-        let (memory, state) = (file("memory"), format!("--cluster-state={}", file("state")));
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", "-m16", "-e", &memory, &state])
+        assert!(wait_until(|| clients[0].get(key).as_deref() == Some("acd")));
     }
 }
 
 #[test]
-fn changes_reach_all_clients_while_another_node_restarts() {
+fn a_node_that_finds_itself_removed_at_startup_drops_its_items() {
+    let lasting = LastingServer::new();
+    let other = Server::start_node(&[]);
+    let file = text_file(&format!(
+        "127.0.0.1|127.0.0.1|{}\n{}\n",
+        lasting.port,
+        node(&other)
+    ));
+    let flag = format!("--cluster-file={}", path_text(file.path()));
+    let mut server = lasting.start(&[&flag]);
+    let keys = fill(Rules::Ketama, &[&server], "key", 100);
+    LastingServer::stop(&mut server);
+    server = lasting.start(&[&flag]);
+    assert_eq!(count(&server, &keys), keys.len(), "{}", server.log());
+
+    LastingServer::stop(&mut server);
+    std::fs::write(&file, node(&other)).expect("a file");
+    server = lasting.start(&[&flag]);
+    assert_eq!(count(&server, &keys), 0, "{}", server.log());
+}
+
+#[test]
+fn a_node_that_has_missed_its_removal_joins_again_without_its_items() {
     larder_test_support::long_running!();
     let lasting = LastingServer::new();
-    let mut servers = vec![lasting.start(), Server::start_node(&["-m", "64"])];
+    let mut servers = [Server::start_node(&[]), lasting.start(&[])];
     connect(&servers);
-    let new = Server::start_node(&["-m", "64"]);
-    let (old, all) = ([&servers[0], &servers[1]], [&servers[0], &servers[1], &new]);
-    fill(Rules::Ketama, &old, "key", 300);
-    let mut keys = keys_on(&new, &all, "session", 100);
-    keys.retain(|key| owner(Rules::Ketama, &old, key).address() == old[1].address());
-    let mut clients = [ListClient::new(&old), ListClient::new(&all)];
-    let join = ["join", &node(&new), "--placement", "ketama"];
-    let change = RunningChange::start(old[1], &join);
-    all.iter().for_each(|server| await_nodes(server, 3));
+    let keys = fill(Rules::Ketama, &servers.each_ref(), "key", 100);
+    let (first, last) = (name(&servers[0]), name(&servers[1]));
+    LastingServer::stop(&mut servers[1]);
+    larder_ok(&first, &[&["cluster", "leave", &last], &QUICK[..]].concat());
+    ListClient::new(&[&servers[0]]).set_all(&keys, "new");
 
-    let mut exchange = |value: &str| {
-        let [writer, reader] = &mut clients;
-        keys.iter().for_each(|key| writer.set(key, value));
-        for key in &keys {
-            let is_copied = wait_until(|| {
-                if writer.get(key).is_none() {
-                    // Written in the moment of the failure: its order is unknown, so it is deleted.
-                    writer.set(key, value);
-                }
-                reader.get(key).as_deref() == Some(value)
-            });
-            assert!(is_copied, "{key}: {value}");
-            let connection = reader.connection(key);
-            connection.command(&format!("delete {key}"));
-        }
-        for key in &keys {
-            assert!(wait_until(|| writer.get(key).is_none()));
-        }
-        clients.reverse();
-    };
-    exchange("before");
-    servers[0].signal(Signal::USR1);
-    assert!(servers[0].await_exit().success(), "{}", servers[0].log());
-    exchange("without the node");
-    exchange("without the node, from the new list");
-    let restarted = lasting.start();
-    exchange("with the node");
-    await_nodes(&restarted, 3);
-    exchange("at the end");
-
-    // It would follow the clients for 90 seconds.
-    change.signal(Signal::TERM);
-    change.end();
-}
-
-#[test]
-fn without_requests_old_copies_prevent_the_next_change_also_after_a_restart() {
-    larder_test_support::long_running!();
-    let lasting = [(); 3].map(|()| LastingServer::new());
-    let mut servers = lasting.each_ref().map(LastingServer::start);
-    connect(&servers[..2]);
-    // Too few to show the hashing scheme.
-    let keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 15);
-    let (first, last) = (name(&servers[0]), name(&servers[2]));
-    let new = node(&servers[2]);
-    larder_ok(&first, &["cluster", "join", &new, "--no-move"]);
-    let mut client = ListClient::new(&servers.each_ref());
-    keys.iter().for_each(|key| client.set(key, "new"));
-
-    let leave = ["cluster", "leave", &last, "--refresh", "0.1"];
-    let refused = "an earlier rebalance left orphaned keys, and there are too few requests to detect the hashing \
-                   scheme: name the clients with --placement";
-    larder_fails(&first, &leave, 1, refused);
-    for server in &mut servers {
-        server.signal(Signal::USR1);
-        assert!(server.await_exit().success(), "{}", server.log());
-    }
-    let servers = lasting.each_ref().map(LastingServer::start);
-    larder_fails(&first, &leave, 1, refused);
-    ListClient::new(&servers.each_ref()).expect(&keys, "new", refused);
+    servers[1] = lasting.start(&[]);
+    connect(&servers);
+    assert_eq!(count(&servers[1], &keys), 0);
 }
 
 #[test]
@@ -265,7 +114,6 @@ fn without_requests_no_value_is_old_after_changes_with_named_clients() {
     let keys = fill(Rules::Ketama, &old, "key", 300);
     let last = name(&new);
     let leave = [&["cluster", "leave", &last], &QUICK[..]].concat();
-    // The node that has left keeps its items, which are old when it joins again.
     for value in ["first", "second"] {
         let joined = join(old[0], &new);
         let mut client = ListClient::new(&all);
@@ -281,65 +129,30 @@ fn a_suspended_change_ends_if_another_operator_has_changed_the_nodes() {
     let servers = cluster(1);
     let new = [(); 2].map(|()| Server::start_node(&["-m", "64"]));
     let first = &servers[0];
-    let keys = fill(Rules::Ketama, &[first], "key", 3000);
+    let keys = fill(Rules::Ketama, &[first], "key", 1000);
     let words = [
         "join",
         &node(&new[0]),
         "--placement",
         "ketama",
         "--rate",
-        "20",
+        "50",
     ];
     let suspended = RunningChange::start(first, &words);
     await_items(&new[0]);
-    let same = [&["cluster"], &words[..]].concat();
-    let refused = "another rebalance of this cluster is running";
-    larder_fails(&name(first), &same, 1, refused);
     suspended.signal(Signal::STOP);
-    // It waits until the lock has ended.
+    // It waits until the nodes have given up on the first command.
     join(first, &new[1]);
     let mut client = ListClient::new(&[first, &new[1]]);
     for key in &keys {
         client.set(key, "new");
     }
     suspended.signal(Signal::CONT);
-    let output = suspended.end();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{errors}");
-    assert!(
-        errors.contains("another rebalance of this cluster started"),
-        "{errors}"
-    );
-    client.expect(&keys, "new", &errors);
+    suspended.fail("it has given up waiting for this command");
+    client.expect(&keys, "new", "after the first command has ended");
 
     let result = join(first, &new[0]);
     ListClient::new(&[first, &new[0], &new[1]]).expect(&keys, "new", &result);
-}
-
-#[test]
-fn a_join_that_is_finished_later_keeps_what_clients_have_written_meanwhile() {
-    larder_test_support::long_running!();
-    let servers = cluster(2);
-    let new = Server::start_node(&["-m", "64"]);
-    let all = [&servers[0], &servers[1], &new];
-    let keys = fill(Rules::Ketama, &all[..2], "key", 2000);
-    let join = ["join", &node(&new), "--placement", "ketama"];
-    let change = RunningChange::start(all[0], &join);
-    all.iter().for_each(|server| await_nodes(server, 3));
-    change.signal(Signal::KILL);
-    change.end();
-    let mut client = ListClient::new(&all);
-    let (written, unchanged) = keys.split_at(1000);
-    for key in written {
-        client.set(key, "new");
-    }
-    let words = [&["cluster"], &join[..], &["--refresh", "0.1"]].concat();
-    let result = larder_ok(&name(all[0]), &words);
-    client.expect(written, "new", &result);
-    client.expect(unchanged, &filled(), &result);
-    assert!(!result.contains("changed on two nodes at once"), "{result}");
-    let left = all.map(|server| count(server, &keys));
-    assert_eq!(left.iter().sum::<usize>(), keys.len(), "{result}");
 }
 
 #[test]
@@ -404,7 +217,7 @@ fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
         "0.1",
         "--placement",
     ];
-    let refused = "most items are not where the clients of --placement would look";
+    let refused = "--placement pymemcache would delete items in use; the stored keys show";
     for more in [&["pymemcache"][..], &["pymemcache", "--dry-run"]] {
         larder_fails(&first, &[&join[..], more].concat(), 1, refused);
     }
@@ -423,27 +236,43 @@ fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
 }
 
 #[test]
-fn cas_numbers_of_moved_items_are_exact_in_a_double() {
-    larder_test_support::long_running!();
-    let servers = cluster(1);
-    let new = Server::start_node(&["-m", "64"]);
-    let keys = fill(Rules::Ketama, &[&servers[0]], "key", 500);
-    let result = join(&servers[0], &new);
-    let mut client = ListClient::new(&[&servers[0], &new]);
-    assert!(count(&new, &keys) > 100, "{result}");
-    for key in &keys {
-        let lines = client.connection(key).list(&format!("gets {key}"));
-        let cas = lines[0].rsplit(' ').next().map(str::parse::<u64>);
-        let cas = cas.and_then(Result::ok).expect("a number");
-        assert!(cas < 1 << 53, "{cas} {result}");
-        // Clients can use it.
-        let request = format!("cas {key} 0 0 1 {cas}\r\nw\r\n");
-        client.connection(key).ask(request, "STORED\r\n");
+fn a_cas_value_of_one_node_does_not_match_on_the_other() {
+    let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
+    let keys = fill(Rules::Ketama, &[&old], "key", 100);
+    let cas_values = |server: &Server| {
+        let mut client = server.connect();
+        let cas = |key| {
+            let head = client.command(&format!("mg {key} c"));
+            head.strip_prefix("HD c")
+                .and_then(|it| it.parse().ok())
+                .expect(&head)
+        };
+        keys.iter().map(cas).collect::<Vec<u64>>()
+    };
+    // Both nodes have had the same number of writes.
+    let before = cas_values(&old);
+    larder_ok(
+        &name(&old),
+        &[
+            &["cluster", "replace", &name(&old), &node(&new)],
+            &QUICK[..],
+        ]
+        .concat(),
+    );
+    let after = cas_values(&new);
+    assert!(BTreeSet::from_iter(&before).is_disjoint(&BTreeSet::from_iter(&after)));
+    assert!(
+        after.iter().all(|cas| *cas < 1 << 53),
+        "not exact in a double"
+    );
+    for (values, reply) in [(before, "EXISTS\r\n"), (after, "STORED\r\n")] {
+        let request = |(key, cas)| (format!("cas {key} 0 0 1 {cas}\r\nw\r\n"), reply.to_owned());
+        new.connect().ask_all(keys.iter().zip(values).map(request));
     }
 }
 
 #[test]
-fn named_clients_end_the_refusal_because_of_old_copies() {
+fn orphaned_keys_do_not_return_with_the_next_change() {
     larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
@@ -459,7 +288,7 @@ fn named_clients_end_the_refusal_because_of_old_copies() {
 }
 
 #[test]
-fn items_with_long_binary_keys_stay_and_are_named() {
+fn items_with_long_binary_keys_move() {
     let servers = cluster(1);
     let new = Server::start_node(&["-m", "64"]);
     let both = [&servers[0], &new];
@@ -476,10 +305,6 @@ fn items_with_long_binary_keys_stay_and_are_named() {
         assert_eq!(Reply::take(&mut client).expect("a reply").status, 0);
     }
     let result = join(&servers[0], &new);
-    assert!(
-        result.contains("2 items cannot move, such as base64:"),
-        "{result}"
-    );
     let is_on = |server: &Server, key: &String| {
         let mut client = server.connect();
         client.send(Packet::new(opcode::GET, key).bytes(1));
@@ -488,9 +313,5 @@ fn items_with_long_binary_keys_stay_and_are_named() {
     let places = keys
         .each_ref()
         .map(|key| both.map(|server| is_on(server, key)));
-    assert_eq!(
-        places,
-        [[false, true], [true, false], [true, false]],
-        "{result}"
-    );
+    assert_eq!(places, [[false, true]; 3], "{result}");
 }

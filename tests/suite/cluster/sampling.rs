@@ -17,10 +17,6 @@ pub(super) fn lacks_requests(words: &[&str], output: &Output) -> bool {
         // Only without enough requests is `--placement` checked against the stored items.
         return errors.contains("too few requests") || errors.contains("most items are not where");
     }
-    if words.contains(&"--dry-run") {
-        let plan: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-        return plan["certain"] == false;
-    }
     words.contains(&"dump") && errors.contains("cannot detect the hashing scheme")
 }
 
