@@ -501,6 +501,7 @@ pub(super) fn count(server: &Server, keys: &[String]) -> usize {
 
 #[test]
 fn a_nearly_full_node_keeps_the_most_recently_used_items_of_both_nodes() {
+    larder_test_support::long_running!();
     let rules = Rules::Ketama;
     // Compressible values would all fit.
     let mut random = SeededRandom::from_seed(1);

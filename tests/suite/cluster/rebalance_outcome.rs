@@ -45,6 +45,7 @@ fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
 
 #[test]
 fn several_nodes_join_in_one_rebalance() {
+    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = [(); 2].map(|()| Server::start_node(&[]));
     let all = [&servers[0], &servers[1], &new[0], &new[1]];

@@ -237,6 +237,7 @@ fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
 
 #[test]
 fn a_cas_value_of_one_node_does_not_match_on_the_other() {
+    larder_test_support::long_running!();
     let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
     let keys = fill(Rules::Ketama, &[&old], "key", 100);
     let cas_values = |server: &Server| {
