@@ -477,7 +477,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
     }
 
     /// Closes the shares of an earlier process. Must be called after its items are loaded, and before clients are
-    /// served. Replication must then start as if there had been no file.
+    /// served.
     pub fn restore(&self, saved: SavedChange, host: &impl Host<Cursor = C>) {
         let transitions = &mut *self.transitions.lock();
         transitions.saved = Some(saved.clone());
@@ -502,11 +502,6 @@ impl<C: Clone + Default + Eq> Shares<C> {
             host.flush_where(&[], None, Arc::new(is_replicated));
         }
         self.follow(transitions, host);
-    }
-
-    /// Whether the node has started with shares. Valid until clients are served.
-    pub fn has_restored(&self) -> bool {
-        self.transitions.lock().saved.is_some()
     }
 
     /// Whether replication must pause, because clients may be using both lists.

@@ -90,10 +90,7 @@ impl SimulatedNode {
             limits,
             seed,
         };
-        let saved = self
-            .saved_replication
-            .take()
-            .filter(|_| self.state_file.is_none());
+        let saved = self.saved_replication.take();
         let file = saved.as_ref().map(|saved| LoadedFile {
             kind: FileKind::Memory,
             saved_at_ms: saved.final_at_ms().unwrap(),
