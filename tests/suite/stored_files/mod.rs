@@ -19,6 +19,7 @@ mod memory;
 mod node_list;
 mod pair;
 mod replication;
+mod shares;
 mod snapshot;
 mod users;
 
