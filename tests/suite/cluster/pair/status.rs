@@ -206,6 +206,8 @@ fn promote_says_what_to_do_next() {
     let [primary, standby] = Role::BOTH.map(|role| pair.address(role).to_string());
     larder_ok(&primary, &["set", "session", "1"]);
     pair.await_stat(Role::Standby, "pair_replicas", "1");
+    // Without a complete copy, the standby would refuse clients while it waits for the primary.
+    pair.await_current();
     pair.stop(Role::Primary, Signal::KILL);
     let all = await_diagnosis(&standby, "note: no contact with the primary");
     assert!(all.contains("`larder cluster promote`"), "{all}");
