@@ -47,7 +47,8 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
             for (port, node) in &nodes {
                 example = example.replace(port, &node.address().port().to_string());
             }
-            example += " --refresh=0.1";
+            // No requests show the hashing scheme.
+            example += " --refresh=0.1 --placement=pymemcache";
         }
         if example.starts_with("larder cluster dev") {
             // Runs until it is stopped, see `cluster_dev_runs_until_it_is_stopped`.
@@ -619,11 +620,16 @@ fn cluster_join_and_leave_update_every_node() {
         2,
         "invalid node name",
     );
-    let list = text_file("a||1\n");
+    let list = text_file(&node(two));
     let path = list.path().to_string_lossy();
     let declared = Server::start(&["--cluster-file", &path]);
     let address = declared.address().to_string();
-    larder_fails(&address, &["cluster", "join", "b||1"], 1, "change it there");
+    larder_fails(
+        &address,
+        &["cluster", "join", &node(one)],
+        1,
+        "change it there",
+    );
 }
 
 #[test]

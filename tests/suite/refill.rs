@@ -216,7 +216,7 @@ struct Source {
 impl Source {
     /// A server with `size` bytes of values and plenty of free memory.
     fn with_size(values: Values, size: usize) -> Self {
-        let server = Server::start(&SNAPSHOT);
+        let server = Server::start_node(&SNAPSHOT);
         let mut written = 0;
         assert_eq!(
             store_batch(&mut server.connect(), values, &mut written, size),
@@ -248,7 +248,7 @@ impl Source {
         (target, summary)
     }
 
-    /// Returns the new node and the summary of `larder cluster replace`.
+    /// Returns the new node and the summary of `larder cluster replace`, which empties the source.
     fn replace(&self, flags: &[&str]) -> (Server, Value) {
         let target = Server::start_node(flags);
         let old = address(&self.server);
@@ -267,11 +267,21 @@ impl Source {
             self.server.signal(Signal::TERM);
             self.server.await_exit();
         }
+        self.load_snapshot("snapshot", flags)
+    }
+
+    /// Like [`Self::restart`], but the source keeps running.
+    fn save_and_load(&self, flags: &[&str]) -> Server {
+        larder_ok(&address(&self.server), &["snapshot"]);
+        self.load_snapshot("snapshot.requested", flags)
+    }
+
+    fn load_snapshot(&self, name: &str, flags: &[&str]) -> Server {
         // A snapshot loads only once, so each server gets a copy.
         let folder = self.server.folder();
         let copy = tempfile::NamedTempFile::new_in(folder).expect("a file");
         let (_, snapshot) = copy.keep().expect("a file");
-        std::fs::copy(folder.join("snapshot"), &snapshot).expect("a snapshot");
+        std::fs::copy(folder.join(name), &snapshot).expect("a snapshot");
         Server::start(&[flags, &["-v", "--snapshot", path_text(&snapshot)]].concat())
     }
 }
@@ -291,17 +301,17 @@ fn logged(server: &Server, name: &str) -> u64 {
 fn check_refills(values: Values, megabytes: usize, more_flags: &[&str]) {
     let limit = format!("-m{megabytes}");
     let flags = [&[limit.as_str()], more_flags].concat();
-    let mut cache = Source::full(values, &[&flags[..], &SNAPSHOT].concat());
+    let cache = Source::full(values, &[&flags[..], &SNAPSHOT].concat());
     let mut items = cache.server.connect().stat("curr_items");
     let mut failures = Vec::new();
-    for operation in ["dump and load", "replace", "snapshot"] {
+    for operation in ["dump and load", "snapshot", "replace"] {
         let began = Instant::now();
         let target = match operation {
             "dump and load" => cache.dump_and_load(&flags).0,
-            "replace" => cache.replace(&flags).0,
-            _ => cache.restart(&flags),
+            "snapshot" => cache.save_and_load(&flags),
+            _ => cache.replace(&flags).0,
         };
-        if cache.server.exited().is_none() {
+        if operation != "replace" {
             // The full source evicts a page of items now and then, for a chunk class that has none.
             items = items.min(cache.server.connect().stat("curr_items"));
         }
@@ -484,12 +494,12 @@ fn less_memory_keeps_the_newest_items_and_reports_the_others() {
 fn a_load_that_fits_is_not_compressed() {
     larder_test_support::long_running!();
     // More than half of the memory of the targets.
-    let mut cache = Source::with_size(Values::Json, 2200 << 10);
+    let cache = Source::with_size(Values::Json, 2200 << 10);
     let flags = ["-m4"];
     for target in [
         cache.dump_and_load(&flags).0,
+        cache.save_and_load(&flags),
         cache.replace(&flags).0,
-        cache.restart(&flags),
     ] {
         assert_eq!(
             cache

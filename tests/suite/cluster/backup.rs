@@ -111,9 +111,10 @@ fn a_dump_during_endless_node_changes_fails_and_keeps_old_backups() {
     let output = thread::scope(|scope| {
         scope.spawn(|| {
             let mut client = servers[0].connect();
-            for number in 1_000_000.. {
-                client.send(format!("config set larder:node-change 0 7\r\n{number}\r\n"));
-                client.line();
+            for version in 1_000_000.. {
+                let list = format!("{version}\n{} {}\n", node(&servers[0]), node(&servers[1]));
+                let request = format!("config set cluster 0 {}\r\n{list}\r\n", list.len());
+                client.ask(request, "STORED\r\n");
                 if is_done.load(Ordering::Relaxed) {
                     break;
                 }

@@ -74,17 +74,16 @@ fn a_change_reaches_all_nodes_and_is_refused_while_etcd_hangs() {
 }
 
 #[test]
-fn a_cluster_with_items_can_list_a_node_before_it_starts() {
+fn a_cluster_with_items_lists_a_node_before_it_starts_only_without_moving() {
     needs!("etcd");
     let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 2);
     fleet.start(0, &[]);
     fleet.await_list(&[0]);
     fleet.connect(0).ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     let first = fleet.hosts[0].address().to_string();
-    larder_ok(
-        &first,
-        &["cluster", "join", &fleet.nodes(&[1]), "--placement=ketama"],
-    );
+    let join = ["cluster", "join", &fleet.nodes(&[1]), "--no-move"];
+    larder_fails(&first, &join[..3], 1, "Start it first");
+    larder_ok(&first, &join);
     fleet.await_list(&[0, 1]);
 }
 

@@ -135,11 +135,11 @@ fn a_first_start_and_a_restored_or_emptied_etcd_keep_all_items() {
     let mut fleet = start(1, &[]);
     fleet.etcd.save();
     let snapshot = format!("--snapshot={}", fleet.file(1, "snapshot").display());
-    fleet.start(1, &[&snapshot, "--standby"]);
+    fleet.start_without_state(1, &[&snapshot, "--standby"]);
     store(&fleet, 0, "k:");
     store(&fleet, 1, "k:");
     stop(&mut fleet, 1);
-    fleet.start(1, &[&snapshot]);
+    fleet.start_without_state(1, &[&snapshot]);
     for lose_data in [Etcd::restore, Etcd::restart_empty] {
         let version = fleet.await_list(&[0, 1]);
         lose_data(&mut fleet.etcd);

@@ -142,7 +142,7 @@ fn an_option_names_a_prefix_that_clients_do_not_hash() {
     servers.push(Server::start_node(&[]));
     let join = ["cluster", "join", &node(&servers[3]), "--refresh", "0.1"];
     let moved = larder_json(&first, &[&join, &OPTIONS[..]].concat());
-    assert!(moved["moved"]["removed"].as_u64() > Some(500), "{moved}");
+    assert!(moved["moved"]["copied"].as_u64() > Some(500), "{moved}");
     assert_eq!(found(&servers), KEY_COUNT);
 }
 

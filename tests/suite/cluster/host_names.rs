@@ -81,6 +81,6 @@ fn pymemcache_with_host_names_is_detected_and_keeps_its_items() {
 
     let options = ["--placement", "pymemcache-names", "--refresh", "0.1"];
     let moved = larder_json(&first, &[&join[..], &options].concat());
-    assert!(moved["moved"]["removed"].as_u64() > Some(100), "{moved}");
+    assert!(moved["moved"]["copied"].as_u64() > Some(100), "{moved}");
     assert_eq!(pymemcache(&servers).ask("read 1"), (0, 0));
 }

@@ -5,7 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use larder::cluster::placement::Client as Rules;
+use larder::cluster::NodeList;
+use larder::cluster::placement::{Client as Rules, Placement};
 use rustix::process::Signal;
 
 use super::application::Application;
@@ -17,7 +18,7 @@ use super::sampling::{sampled, sampled_json, sampled_ok};
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok, larder_with};
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
-use crate::support::server::free_port;
+use crate::support::server::{NODE_STATE, free_port};
 use crate::support::third_party::needs;
 use crate::support::{Authority, Client, Server, path_text, text_file};
 
@@ -29,7 +30,7 @@ fn store(client: &mut Client, line: &str, value: &str) {
 }
 
 #[test]
-fn moved_items_keep_key_flags_expiry_stale_mark_and_value() {
+fn moved_items_keep_key_flags_expiry_idle_time_stale_mark_and_value() {
     let old = Server::start_node(&[
         "-m64",
         "-I8m",
@@ -38,17 +39,21 @@ fn moved_items_keep_key_flags_expiry_stale_mark_and_value() {
     let new = Server::start_node(&["-m64", "-I8m"]);
     let mut client = old.connect();
     let large = "large".repeat(1_000_000);
+    store(&mut client, "idle 1", "x");
+    client.ask("debugtime +1000\r\n", "OK\r\n");
     store(&mut client, "AP8gCg== 6 b F7 T5000", "binary");
     store(&mut client, "stale 5 F9", "value");
     client.ask("md stale I T600\r\n", "HD\r\n");
     store(&mut client, "flash 100000", &"f".repeat(100_000));
+    let large_on_flash = SeededRandom::from_seed(1).text(1_200_000);
+    store(&mut client, "large-flash 1200000", &large_on_flash);
     client.ask("debugtime +3\r\n", "OK\r\n");
-    client.await_stat("extstore_objects_used", |count| count >= 1);
+    client.await_stat("extstore_objects_used", |count| count >= 2);
     store(&mut client, &format!("large {}", large.len()), &large);
     let (from, to) = (name(&old), node(&new));
     let replace = [&["cluster", "replace", &from, &to], &QUICK[..]].concat();
     let result = larder_json(&name(&old), &replace);
-    assert_eq!(result["moved"]["copied"], 4, "{result}");
+    assert_eq!(result["moved"]["copied"], 6, "{result}");
 
     let mut client = new.connect();
     let head = client.command("mg AP8gCg== b k s f t");
@@ -61,11 +66,18 @@ fn moved_items_keep_key_flags_expiry_stale_mark_and_value() {
         head.starts_with("HD s5 f9 t5") && head.contains(" X W"),
         "{head}"
     );
-    assert_eq!(client.command("mg flash s t"), "HD s100000 t-1");
-    client.ask(
-        "get large\r\n",
-        format!("VALUE large 0 {}\r\n{large}\r\nEND\r\n", large.len()),
-    );
+    let head = client.command("mg idle l");
+    let idle_s = head.strip_prefix("HD l").map(str::parse);
+    let idle_s: u32 = idle_s.and_then(Result::ok).unwrap_or_default();
+    assert!((1000..1200).contains(&idle_s), "{head}");
+    for (key, value) in [
+        ("flash", "f".repeat(100_000)),
+        ("large-flash", large_on_flash),
+        ("large", large),
+    ] {
+        let reply = format!("VA {} t-1\r\n{value}\r\n", value.len());
+        client.ask(format!("mg {key} t v\r\n"), reply);
+    }
 }
 
 #[test]
@@ -74,7 +86,6 @@ fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
     let servers = cluster(1);
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
     for (flag, code, reason) in [
-        ("-C", 6, "runs without cas (-C)"),
         ("-X", 6, "lists no keys (-X)"),
         ("-W", 1, "watch commands not allowed"),
         ("-I512k", 6, "smaller item size limit (-I)"),
@@ -91,7 +102,7 @@ fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
 }
 
 #[test]
-fn users_with_a_prefix_or_a_rate_limit_cannot_move_items() {
+fn a_user_with_a_prefix_cannot_move_items_and_a_rate_limit_loses_none() {
     larder_test_support::long_running!();
     let users = "root:pw\nuser root +@all\npart:pw\nuser part +@all ~key:*\nslow:pw\nuser slow +@all rate=300\n";
     let users = text_file(users);
@@ -114,24 +125,28 @@ fn users_with_a_prefix_or_a_rate_limit_cannot_move_items() {
     client.sync();
     let node = node(&servers[1]);
     let join = [&["cluster", "join", &node], &QUICK[..]].concat();
-    for (user, reason) in [
-        ("part", "permission denied"),
-        ("slow", "rate limit exceeded"),
-    ] {
-        let (code, text, errors) = run(user, &join);
-        assert_eq!(code, Some(1), "{user}: {text} {errors}");
-        assert!(errors.contains(reason), "{user}: {errors}");
-        assert!(run("root", &["cluster", "nodes"]).1.contains("version 1,"));
-    }
-    let (code, text, errors) = run("root", &join);
+    let (code, text, errors) = run("part", &join);
+    assert_eq!(code, Some(1), "{text} {errors}");
+    assert!(errors.contains("permission denied"), "{errors}");
+    assert!(run("root", &["cluster", "nodes"]).1.contains("version 1,"));
+
+    // The messages of a rebalance do not count as requests.
+    let (code, text, errors) = run("slow", &join);
     assert_eq!(code, Some(0), "{errors}");
     assert!(text.contains("items moved"), "{text}");
+    let counts = [0, 1].map(|index| {
+        let mut client = servers[index].connect();
+        crate::acl::log_in(&mut client, "root", "pw");
+        let is_hit = |number: &usize| client.command(&format!("mg key:{number}")) == "HD";
+        (0..2000).filter(is_hit).count()
+    });
+    assert!(counts[1] > 0 && counts[0] + counts[1] == 2000, "{counts:?}");
 }
 
 #[test]
-fn items_move_over_tls() {
+fn items_move_over_tls_and_without_cas() {
     let authority = Authority::new();
-    let servers = [(); 2].map(|()| Server::start_node(&["-Z", "-o", &authority.words()]));
+    let servers = [(); 2].map(|()| Server::start_node(&["-C", "-Z", "-o", &authority.words()]));
     let ca = authority.path("ca", "pem");
     let run = |server: &Server, words: &[&str]| {
         let output = larder_with(
@@ -186,6 +201,24 @@ fn clean_deletes_the_copies_that_a_join_without_moving_has_left() {
 }
 
 #[test]
+fn an_uncertain_scheme_is_asked_for_with_its_likely_values() {
+    larder_test_support::long_running!();
+    let servers = cluster(3);
+    let first = name(&servers[0]);
+    let listed: Vec<_> = servers.iter().collect();
+    // Too few keys to prove the scheme, but enough to make others unlikely.
+    let keys = fill(Rules::Pymemcache, &listed, "key", 30);
+    let leave = ["cluster", "leave", &name(&servers[2])];
+    let question = "name the clients with --placement, probably pymemcache";
+    larder_fails(&first, &leave, 1, question);
+    let several = [&leave[..], &["--placement=pymemcache", "--placement=dalli"]].concat();
+    larder_fails(&first, &several, 1, "would move different keys");
+    await_nodes(&servers[0], 3);
+    let counts = servers.iter().map(|server| count(server, &keys));
+    assert_eq!(counts.sum::<usize>(), keys.len());
+}
+
+#[test]
 fn clean_refuses_behind_a_load_balancer() {
     larder_test_support::long_running!();
     let servers = cluster(2);
@@ -210,6 +243,28 @@ fn clean_refuses_behind_a_load_balancer() {
 }
 
 #[test]
+fn a_node_without_a_state_file_is_refused_although_a_file_has_its_list() {
+    let ports = [free_port(), free_port()];
+    let file = text_file(&format!("127.0.0.1|127.0.0.1|{}\n", ports[0]));
+    let source = format!("--cluster-file={}", file.path().display());
+    for forgetful in 0..2 {
+        let servers = [0, 1].map(|index| {
+            let listen = format!("-l127.0.0.1:{}", ports[index]);
+            let mut flags = vec![&*listen, &source];
+            if index != forgetful {
+                flags.push(NODE_STATE);
+            }
+            Server::start_bare(&flags)
+        });
+        let keys = fill(Rules::Ketama, &[&servers[0]], "key", 50);
+        let join = ["cluster", "join", &node(&servers[1])];
+        let cause = format!("{}: it would forget a rebalance", node(&servers[forgetful]));
+        larder_fails(&name(&servers[0]), &join, 2, &cause);
+        assert_eq!(count(&servers[0], &keys), keys.len());
+    }
+}
+
+#[test]
 fn with_a_nodes_file_the_command_waits_for_the_new_list() {
     larder_test_support::long_running!();
     let file = text_file("");
@@ -219,7 +274,14 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
     let source = format!("--cluster-file={}", file.path().display());
     let servers = ports.map(|port| {
         let port = format!("-p{port}");
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", &source, "-oidle_timeout=2"])
+        Server::start_bare(&[
+            "-l127.0.0.1",
+            &port,
+            "-U0",
+            NODE_STATE,
+            &source,
+            "-oidle_timeout=2",
+        ])
     });
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
     // Operators need longer than clients. Clients have the old list until then, and their whole time after it.
@@ -266,7 +328,7 @@ fn no_other_command_publishes_a_change_that_was_given_up() {
     let source = format!("--cluster-file={}", file.path().display());
     let servers = ports.map(|port| {
         let port = format!("-p{port}");
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", &source])
+        Server::start_bare(&["-l127.0.0.1", &port, "-U0", NODE_STATE, &source])
     });
     let listed = [&servers[0], &servers[1], &servers[2]];
     let keys = fill(Rules::Ketama, &listed, "key", 300);
@@ -287,7 +349,8 @@ fn no_other_command_publishes_a_change_that_was_given_up() {
     };
     let join = ["join", &node(&servers[3])];
     give_up(&join);
-    assert!(give_up(&join).contains("finishing an interrupted rebalance"));
+    // The same command starts over.
+    assert!(!give_up(&join).contains("abandoning"));
 
     let printed = give_up(&["leave", &name(&servers[2])]);
     let abandoned = format!(
@@ -297,7 +360,7 @@ fn no_other_command_publishes_a_change_that_was_given_up() {
     assert!(printed.contains(&abandoned), "{printed}");
     assert_eq!(count(&servers[3], &keys), 0, "{printed}");
 
-    let clean = ["cluster", "clean", "--placement=ketama"];
+    let clean = ["cluster", "clean", "--placement=ketama", "--refresh=0.1"];
     let dry_run = larder(
         &name(&servers[0]),
         &[&clean[..], &["--dry-run"]].concat(),
@@ -328,7 +391,7 @@ fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() 
     let source = format!("--cluster-file={}", file.path().display());
     let servers = ports.map(|port| {
         let port = format!("-p{port}");
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", &source])
+        Server::start_bare(&["-l127.0.0.1", &port, "-U0", NODE_STATE, &source])
     });
     fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 100);
     let join = ["join", &node(&servers[2]), "--timeout=2"];
@@ -342,31 +405,37 @@ fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() 
     servers.iter().for_each(|server| server.signal(Signal::HUP));
     assert!(wait_until(|| change.has_ended()));
     let errors = lines.collect::<Vec<_>>().join("\n");
-    let cause = format!("{} does not answer", node(&servers[1]));
-    assert!(errors.contains(&cause), "{errors}");
+    let hanging = node(&servers[1]);
+    assert!(
+        errors.contains(&format!("lost contact with {hanging}")),
+        "{errors}"
+    );
     let last = errors.lines().last().expect("an error");
-    assert!(last.contains(&servers[1].address().to_string()), "{errors}");
+    assert!(
+        last.contains(&format!("{hanging} does not answer")),
+        "{errors}"
+    );
     assert!(!change.end().status.success(), "{errors}");
 }
 
 #[test]
-fn a_killed_change_of_dns_names_is_finished_without_stopped_nodes() {
+fn a_killed_change_of_dns_names_is_finished_by_repeating_it() {
     larder_test_support::long_running!();
     let file = text_file("");
-    let ports = [(); 3].map(|()| free_port());
+    let ports = [(); 2].map(|()| free_port());
     let declare = |ports: &[u16]| {
         let names = ports.iter().map(|port| format!("localhost:{port}\n"));
         std::fs::write(file.path(), names.collect::<String>()).expect("a file");
     };
-    let [old, new, stopped] = ports;
-    declare(&[old, stopped]);
+    let [old, new] = ports;
+    declare(&[old]);
     let source = format!("--cluster-dns-names={}", file.path().display());
     let start = |port| {
         let port = format!("-p{port}");
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", &source])
+        Server::start_bare(&["-l127.0.0.1", &port, "-U0", NODE_STATE, &source])
     };
     let servers = [start(old), start(new)];
-    fill(Rules::Ketama, &[&servers[0]], "key", 1000);
+    let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
     let node = format!("localhost|127.0.0.1|{new}");
     let join = [&["join", &node], &QUICK[..]].concat();
     let mut change = RunningChange::start(&servers[0], &join);
@@ -374,18 +443,27 @@ fn a_killed_change_of_dns_names_is_finished_without_stopped_nodes() {
     let asks = lines.find(|line| line.as_ref().is_ok_and(|line| line.contains("Now change")));
     let asks = asks.expect("a line").expect("text");
     assert!(asks.contains("DNS or --cluster-dns-names"), "{asks}");
-    let names: BTreeSet<_> = lines.take(3).collect::<Result<_, _>>().expect("lines");
+    let names: BTreeSet<_> = lines.take(2).collect::<Result<_, _>>().expect("lines");
     assert_eq!(names, ports.map(|port| format!("localhost:{port}")).into());
-    // The terminal is closed before the names are changed.
     change.signal(Signal::KILL);
     change.end();
     declare(&ports);
     servers.iter().for_each(|server| server.signal(Signal::HUP));
-    await_nodes(&servers[0], 3);
+    await_nodes(&servers[0], 2);
     let join = [&["cluster"], &join[..]].concat();
     let result = larder_ok(&name(&servers[0]), &join);
-    assert!(result.contains(", 3 nodes"), "{result}");
-    assert!(servers[1].connect().stat("curr_items") > 0, "{result}");
+    assert!(result.contains(", 2 nodes"), "{result}");
+    assert!(result.contains("may have cost moving items"), "{result}");
+    // The moving items are lost, but their keys can be written at once.
+    let entries = ports.map(|port| format!("localhost|127.0.0.1|{port}").parse());
+    let list = NodeList::new(1, entries.map(|it| it.expect("a node")).into()).expect("a list");
+    let placement = Placement::new(Rules::Ketama, list.nodes(), &[]);
+    let (moved, kept): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| {
+        list.nodes()[placement.owner(key.as_bytes()).expect("a node")].port() == new
+    });
+    assert_eq!(count(&servers[0], &kept), kept.len());
+    assert_eq!(servers.each_ref().map(|it| count(it, &moved)), [0, 0]);
+    store(&mut servers[1].connect(), &format!("{} 1", moved[0]), "x");
 }
 
 #[test]

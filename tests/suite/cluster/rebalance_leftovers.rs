@@ -1,10 +1,11 @@
 //! Which items remain after a join that is abandoned, refused, or has nothing to migrate.
 
 use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
 
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
-use tempfile::NamedTempFile;
+use tempfile::TempDir;
 
 use super::rebalance::{RunningChange, await_nodes, cluster, count, fill, name, node, owner};
 use crate::support::cli::larder;
@@ -31,47 +32,53 @@ fn list(version: u32, ports: &[u16]) -> String {
 /// Runs `larder cluster`, and checks its exit code and a part of its standard error.
 #[track_caller]
 fn expect(server: &Server, words: &[&str], code: i32, message: &str) {
-    let output = larder(
-        &name(server),
-        &[&["cluster", NAMED[0]], words].concat(),
-        b"",
-    );
+    let output = larder(&name(server), &[&["cluster"], words, &NAMED].concat(), b"");
     let errors = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{errors}");
     assert!(errors.contains(message), "{errors}");
-}
-
-fn start_with_file(
-    start: fn(&[&str]) -> Server,
-    port: u16,
-    file: &NamedTempFile,
-    flags: &[&str],
-) -> Server {
-    let port = format!("-p{port}");
-    let source = format!("--cluster-file={}", file.path().display());
-    start(&[&["-l127.0.0.1", &port, "-U0", &source], flags].concat())
+    assert!(!errors.contains("flush"), "{errors}");
 }
 
 /// Two listed nodes with items and a new node, each with its own list file.
 struct FileCluster {
     servers: Vec<Server>,
-    files: [NamedTempFile; 3],
+    ports: [u16; 3],
+    directory: TempDir,
     keys: Vec<String>,
 }
 
 impl FileCluster {
     fn start(flags: &[&str]) -> Self {
         let ports = [(); 3].map(|()| free_port());
-        let files = ports.map(|_| text_file(&list(1, &ports[..2])));
-        let start =
-            |(port, file): (&u16, _)| start_with_file(Server::start_bare, *port, file, flags);
-        let servers: Vec<_> = ports.iter().zip(&files).map(start).collect();
-        let keys = fill(RULES, &[&servers[0], &servers[1]], "key", 300);
-        Self {
-            servers,
-            files,
-            keys,
+        let mut cluster = Self {
+            servers: Vec::new(),
+            ports,
+            directory: tempfile::tempdir().expect("a directory"),
+            keys: Vec::new(),
+        };
+        for index in 0..3 {
+            std::fs::write(cluster.file(index), list(1, &ports[..2])).expect("a file");
+            let server = cluster.launch(Server::start_bare, index, flags);
+            cluster.servers.push(server);
         }
+        cluster.keys = fill(
+            RULES,
+            &[&cluster.servers[0], &cluster.servers[1]],
+            "key",
+            300,
+        );
+        cluster
+    }
+
+    fn file(&self, index: usize) -> PathBuf {
+        self.directory.path().join(format!("nodes-{index}"))
+    }
+
+    fn launch(&self, start: fn(&[&str]) -> Server, index: usize, flags: &[&str]) -> Server {
+        let port = format!("-p{}", self.ports[index]);
+        let source = format!("--cluster-file={}", self.file(index).display());
+        let state = format!("--cluster-state={}.state", self.file(index).display());
+        start(&[&["-l127.0.0.1", &port, "-U0", &source, &state], flags].concat())
     }
 
     /// Runs the join, calls `stop` when it asks for the new list, and returns what it prints afterwards.
@@ -113,12 +120,10 @@ fn an_abandoned_join_leaves_no_migrated_item_for_a_late_list() {
     larder_test_support::long_running!();
     let cluster = FileCluster::with_killed_join();
     let servers = &cluster.servers;
-    let own = fill(RULES, &[&servers[2]], "own", 10);
-    // Unlike `clean`, this command deletes nothing after it has abandoned the join.
+    // Any other change abandons the join, although this one fails afterwards.
     expect(&servers[0], &["join", &node(&servers[1])], 1, "abandoning");
     let counts = [0, 1, 2].map(|index| count(&servers[index], &cluster.keys));
     assert_eq!((counts[0] + counts[1], counts[2]), (cluster.keys.len(), 0));
-    assert_eq!(count(&servers[2], &own), own.len());
 }
 
 #[test]
@@ -127,48 +132,77 @@ fn an_abandoned_join_deletes_nothing_on_a_node_of_another_cluster() {
     let cluster = FileCluster::with_killed_join();
     let new = &cluster.servers[2];
     let other = list(2, &[new.address().port(), free_port(), free_port()]);
-    std::fs::write(cluster.files[2].path(), other).expect("a file");
+    std::fs::write(cluster.file(2), other).expect("a file");
     new.signal(Signal::HUP);
     await_nodes(new, 3);
-    let before = count(new, &cluster.keys);
-    expect(
-        &cluster.servers[0],
-        &["clean"],
-        0,
-        "still has migrated items",
-    );
-    assert_eq!(count(new, &cluster.keys), before);
+    assert_eq!(count(new, &cluster.keys), 0);
+    // The node refuses the keys that it would have gained, until the join is abandoned.
+    let own = fill(RULES, &[new], "own", 50);
+    let before = count(new, &own);
+    assert!((1..own.len()).contains(&before), "{before}");
+    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    assert_eq!(count(new, &own), before);
+    assert_eq!(count(new, &fill(RULES, &[new], "own", 50)), own.len());
 }
 
 #[test]
-fn an_abandoned_join_says_what_to_do_with_an_unreachable_new_node() {
+fn a_join_is_abandoned_although_the_new_node_is_unreachable() {
     larder_test_support::long_running!();
     let mut cluster = FileCluster::with_killed_join();
     cluster.servers.pop();
-    expect(
-        &cluster.servers[0],
-        &["clean"],
-        0,
-        "flush it or start it empty",
-    );
+    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    let counts = cluster.servers.iter().map(|it| count(it, &cluster.keys));
+    assert_eq!(counts.sum::<usize>(), cluster.keys.len());
+    for server in &cluster.servers {
+        assert_eq!(
+            server.connect().find_stat("stats cluster", "rebalance"),
+            None
+        );
+    }
 }
 
 #[test]
-fn a_failed_join_says_that_replication_is_paused() {
+fn replication_pauses_during_a_join_and_resumes_by_itself_after_a_killed_one() {
     larder_test_support::long_running!();
-    let cluster = FileCluster::start(&["--copies=s:=dalli"]);
-    let mut client = cluster.servers[0].connect();
-    // The command fails when it loses its lock.
-    let printed =
-        cluster.stop_join(|_| client.ask("set larder:node-change 0 10 1\r\nx\r\n", "STORED\r\n"));
-    assert!(printed.contains("replication is paused"), "{printed}");
-    assert!(printed.contains("larder cluster clean"), "{printed}");
+    let cluster = FileCluster::replicated();
+    let listed = [&cluster.servers[0], &cluster.servers[1]];
+    let is_paused = |server: &Server| {
+        let paused = server.connect().find_stat("stats cluster", "copies_paused");
+        paused.expect("a field") != "0"
+    };
+    let mut were_paused = [false; 2];
+    cluster.stop_join(|join| {
+        were_paused = listed.map(is_paused);
+        join.signal(Signal::KILL);
+    });
+    assert_eq!(were_paused, [true; 2]);
+    assert!(wait_until(|| !listed.into_iter().any(is_paused)));
+    let keys = [cluster.keys.clone(), fill(RULES, &listed, "key:later", 50)].concat();
+    assert!(wait_until(|| listed
+        .iter()
+        .all(|it| count(it, &keys) == keys.len())));
+}
+
+#[test]
+fn a_record_of_release_0_13_is_reported_until_clean_removes_it() {
+    larder_test_support::long_running!();
+    let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
+    let keys = fill(RULES, &[&old], "key", 50);
+    let left = ["larder:node-change", "larder:node-change-record"].map(str::to_owned);
+    for key in &left {
+        old.connect().ask(format!("ms {key} 1\r\nx\r\n"), "HD\r\n");
+    }
+    let warning = "an earlier release has left a rebalance unfinished";
+    expect(&old, &["join", &node(&new), "--dry-run"], 0, warning);
+    assert_eq!(count(&old, &left), left.len());
+    expect(&old, &["clean"], 0, "");
+    assert_eq!((count(&old, &left), count(&old, &keys)), (0, keys.len()));
 }
 
 #[test]
 fn only_a_migrating_join_of_an_empty_cluster_deletes_the_items_of_the_new_node() {
     larder_test_support::long_running!();
-    for (option, kept) in [(NAMED[1], 0), ("--no-move", 50), ("--dry-run", 50)] {
+    for (option, kept) in [("--json", 0), ("--no-move", 50), ("--dry-run", 50)] {
         let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
         let keys = fill(RULES, &[&new], "key", 50);
         expect(&old, &["join", &node(&new), option], 0, "");
@@ -181,7 +215,7 @@ fn a_join_on_an_empty_node_keeps_the_items_of_a_running_cluster() {
     let servers = cluster(2);
     let keys = fill(RULES, &[&servers[0]], "key", 50);
     let empty = Server::start_node(&[]);
-    expect(&empty, &["join", &node(&servers[0]), NAMED[1]], 0, "");
+    expect(&empty, &["join", &node(&servers[0])], 0, "");
     assert_eq!(count(&servers[0], &keys), keys.len());
 }
 
@@ -193,20 +227,24 @@ fn the_only_node_with_items_keeps_them_under_a_new_address() {
         super::fresh_address(),
         moved.address().port()
     );
-    expect(&first, &["join", &before], 1, "may have stale items");
+    expect(
+        &first,
+        &["join", &before, "--no-move"],
+        1,
+        "did not get the new node list",
+    );
     let keys = fill(RULES, &[&moved], "key", 50);
-    expect(&first, &["join", &node(&moved), NAMED[1]], 0, "");
+    expect(&first, &["join", &node(&moved)], 0, "");
     assert_eq!(count(&moved, &keys), keys.len());
 }
 
 #[test]
 fn an_unreachable_node_is_not_taken_for_empty() {
     let mut servers = cluster(3);
-    servers.pop();
+    let failed = node(&servers.remove(2));
     let leave = ["leave", &name(&servers[1])];
-    expect(&servers[0], &leave, 1, "its items cannot move");
-    let record = ["larder:node-change-record".to_owned()];
-    assert_eq!(count(&servers[0], &record), 1);
+    expect(&servers[0], &leave, 1, &format!("{failed} does not answer"));
+    await_nodes(&servers[0], 3);
 }
 
 #[test]
@@ -214,7 +252,7 @@ fn a_new_node_that_refuses_connections_is_not_listed_without_its_items() {
     larder_test_support::long_running!();
     let old = Server::start_node(&[]);
     fill(RULES, &[&old], "key", 50);
-    expect(&old, &["join", &entry(free_port())], 1, "start it first");
+    expect(&old, &["join", &entry(free_port())], 1, "Start it first");
     await_nodes(&old, 1);
 }
 
@@ -249,25 +287,27 @@ fn a_node_keeps_its_items_if_it_may_be_an_unreachable_one() {
     let gone = name(&servers.remove(1));
     let moved = Server::start_node(&[]);
     let keys = fill(RULES, &[&moved], "key", 50);
+    let replace = ["replace", &gone, &node(&moved), "--no-move"];
     expect(
         &servers[0],
-        &["replace", &gone, &node(&moved)],
-        0,
-        "keeps its items",
+        &replace[..3],
+        1,
+        "has items that may be in use",
     );
+    expect(&servers[0], &replace, 0, "");
     assert_eq!(count(&moved, &keys), keys.len());
 }
 
 #[test]
 fn a_join_between_a_declared_list_and_a_single_server_deletes_nothing() {
     for (empty, full, refusal) in [
-        (0, 1, "change it there"),
+        (0, 1, "has items that may be in use"),
         (1, 0, "declared by its operator"),
     ] {
         let port = free_port();
         let file = text_file(&list(1, &[port]));
         let source = format!("--cluster-file={}", file.path().display());
-        let declared = Server::start_bare(&[&format!("-l127.0.0.1:{port}"), &source]);
+        let declared = Server::start_bare(&[&format!("-l127.0.0.1:{port}"), &source, NODE_STATE]);
         let servers = [declared, Server::start_node(&[])];
         let keys = fill(RULES, &[&servers[full]], "key", 50);
         expect(
@@ -287,11 +327,11 @@ fn abandoning_beside_a_failed_node_leaves_no_migrated_item() {
     cluster.stop_join(|join| join.signal(Signal::KILL));
     let listed = [&cluster.servers[0], &cluster.servers[1]];
     let is_own = |key: &&String| name(owner(RULES, &listed, key)) == name(listed[0]);
-    let own_count = cluster.keys.iter().filter(is_own).count();
+    let own: Vec<_> = cluster.keys.iter().filter(is_own).cloned().collect();
     cluster.servers.remove(1);
-    expect(&cluster.servers[0], &["clean"], 1, "start it empty");
-    let counts = [0, 1].map(|index| count(&cluster.servers[index], &cluster.keys));
-    assert_eq!(counts, [own_count, 0]);
+    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    assert_eq!(count(&cluster.servers[0], &own), own.len());
+    assert_eq!(count(&cluster.servers[1], &cluster.keys), 0);
 }
 
 #[test]
@@ -299,17 +339,12 @@ fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandon
     larder_test_support::long_running!();
     let mut cluster = FileCluster::replicated();
     let failed = cluster.servers.remove(1);
-    let (failed_name, port) = (name(&failed), failed.address().port());
+    let failed_name = name(&failed);
     drop(failed);
     let replace = ["replace", &failed_name, &node(&cluster.servers[1])];
     cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
-    let returned = start_with_file(
-        Server::start_unready,
-        port,
-        &cluster.files[1],
-        &[REPLICATED],
-    );
-    expect(&cluster.servers[0], &["clean"], 0, "can have missed writes");
+    let returned = cluster.launch(Server::start_unready, 1, &[REPLICATED]);
+    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
     let has_all = || count(&returned, &cluster.keys) == cluster.keys.len();
     assert!(wait_until(has_all));
 }
@@ -317,24 +352,14 @@ fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandon
 /// Stops a node of a replicated cluster, and starts it again with these options.
 fn restart(cluster: &mut FileCluster, index: usize, flags: &[&str]) {
     let mut server = cluster.servers.remove(index);
-    let port = server.address().port();
     server.signal(Signal::TERM);
     assert!(server.await_exit().success());
-    let server = start_with_file(Server::start_unready, port, &cluster.files[index], flags);
+    let server = cluster.launch(Server::start_unready, index, flags);
     cluster.servers.insert(index, server);
 }
 
-fn delete_by_cas(server: &Server, key: &str, prelude: Option<(&str, &str)>) {
-    let mut client = server.connect();
-    if let Some((request, reply)) = prelude {
-        client.ask(request, reply);
-    }
-    let cas = client.command(&format!("mg {key} c"));
-    let cas = cas.strip_prefix("HD c").expect("a hit");
-    client.ask(format!("md {key} C{cas}\r\n"), "HD\r\n");
-}
-
-fn return_to_a_paused_cluster(restarts_failover_node: bool) {
+/// A failed node returns with its snapshot, after an interrupted command has begun to replace it.
+fn return_after_a_killed_replace(restarts_failover_node: bool) {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name| directory.path().join(name).display().to_string();
     let memory_file = format!("--memory-file={}", path("memory"));
@@ -347,7 +372,7 @@ fn return_to_a_paused_cluster(restarts_failover_node: bool) {
         assert!(wait_until(|| cluster.servers[..2].iter().all(has_all)));
     }
     let mut failed = cluster.servers.remove(1);
-    let (failed_name, port) = (name(&failed), failed.address().port());
+    let failed_name = name(&failed);
     let listed = [&cluster.servers[0], &failed];
     let is_own = |key: &&String| name(owner(RULES, &listed, key)) == failed_name;
     let own: Vec<String> = cluster.keys.iter().filter(is_own).cloned().collect();
@@ -356,36 +381,44 @@ fn return_to_a_paused_cluster(restarts_failover_node: bool) {
 
     let replace = ["replace", &failed_name, &node(&cluster.servers[1])];
     cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
-    let [deleted, updated, released, orphan] = [0, 1, 2, 3].map(|index| &own[index]);
-    // The lock of the killed command has yet to expire.
-    delete_by_cas(&cluster.servers[0], released, None);
-    let claim = "config set larder:node-change-owner 0 1\r\nx\r\n";
-    delete_by_cas(&cluster.servers[0], orphan, Some((claim, "STORED\r\n")));
+    let [deleted, updated] = [&own[0], &own[1]];
+    let mut failover = cluster.servers[0].connect();
+    failover.ask(format!("delete {deleted}\r\n"), "DELETED\r\n");
+    failover.ask(format!("ms {updated} 3\r\nnew\r\n"), "HD\r\n");
     if restarts_failover_node {
         restart(&mut cluster, 0, &flags[0]);
     }
-    let mut failover = cluster.servers[0].connect();
-    failover.command(&format!("delete {deleted}"));
-    failover.ask(format!("ms {updated} 3\r\nnew\r\n"), "HD\r\n");
 
-    let returned = start_with_file(Server::start_unready, port, &cluster.files[1], &flags[1]);
+    let returned = cluster.launch(Server::start_unready, 1, &flags[1]);
     expect(&cluster.servers[0], &["clean"], 0, "abandoning");
     let mut client = returned.connect();
+    // A paused peer withholds its changes.
+    let is_current = |server: &Server| {
+        let lines = server.connect().list("stats cluster");
+        let has = |ending| lines.iter().any(|line| line.ends_with(ending));
+        has(":copies current") && has(":copies_waiting 0")
+    };
+    assert!(wait_until(
+        || is_current(&cluster.servers[0]) && is_current(&returned)
+    ));
     client.ask(format!("mg {deleted} v\r\n"), "EN\r\n");
-    client.ask(format!("mg {updated} v\r\n"), "VA 3\r\nnew\r\n");
-    let is_missing = |key: &&String| client.command(&format!("mg {key}")) == "EN";
-    let missing: Vec<_> = own.iter().filter(is_missing).collect();
-    assert_eq!(missing, [deleted, released]);
+    if restarts_failover_node {
+        // The restart has cost the moving items.
+        client.ask(format!("mg {updated} v\r\n"), "EN\r\n");
+    } else {
+        client.ask(format!("mg {updated} v\r\n"), "VA 3\r\nnew\r\n");
+        assert_eq!(count(&returned, &own), own.len() - 1);
+    }
 }
 
 #[test]
-fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_of_a_paused_cluster() {
+fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_since_a_killed_replace() {
     larder_test_support::long_running!();
-    return_to_a_paused_cluster(false);
+    return_after_a_killed_replace(false);
 }
 
 #[test]
-fn a_failover_node_that_restarts_in_a_paused_cluster_still_records_changes() {
+fn a_failover_node_that_restarts_after_a_killed_replace_causes_no_stale_value() {
     larder_test_support::long_running!();
-    return_to_a_paused_cluster(true);
+    return_after_a_killed_replace(true);
 }

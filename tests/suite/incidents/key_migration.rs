@@ -1,4 +1,4 @@
-//! Adding and removing a node is no incident, although the key migration reads many keys that a node does not have.
+//! Adding and removing a node is no incident, although the key migration reads many keys.
 
 use crate::support::Server;
 use crate::support::cli::{larder, larder_ok};
@@ -25,17 +25,23 @@ fn the_reads_of_a_key_migration_are_neither_hits_nor_misses() {
             let doctor = larder(&server.address().to_string(), &["doctor"], b"");
             let findings = String::from_utf8_lossy(&doctor.stdout);
             assert!(!findings.contains(" hits: "), "{change:?}: {findings}");
-            // The command reads its own lock and record with ordinary gets.
+            // The command looks for the record of an earlier release with an ordinary get.
             let mut client = server.connect();
-            assert!(client.stat("cmd_get") < 100, "{change:?}");
+            assert!(client.stat("cmd_get") <= 2, "{change:?}");
             let hot_keys = client.list("stats hotkeys");
-            let misses = hot_keys
+            let row = hot_keys
                 .iter()
-                .find(|line| line.starts_with("STAT prefix:1:misses_per_s "));
+                .find_map(|line| line.strip_suffix(":prefix user"));
+            // The node that has only received items has had no request for them.
             assert_eq!(
-                misses.expect("the prefix user"),
-                "STAT prefix:1:misses_per_s 0.0"
+                row.is_some(),
+                server.address() == servers[0].address(),
+                "{hot_keys:?}"
             );
+            if let Some(row) = row {
+                let no_misses = format!("{row}:misses_per_s 0.0");
+                assert!(hot_keys.contains(&no_misses), "{hot_keys:?}");
+            }
         }
     }
 }

@@ -1,15 +1,12 @@
 //! The commands of `larder` that move items, while a node is down or has just been replaced.
 
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-
 use larder::cluster::NodeList;
 use larder::cluster::placement::{Client as HashingScheme, Placement};
 use rustix::process::Signal;
 
 use super::keys::Keys;
 use super::nodes::{Cluster, link_states};
-use crate::cluster::rebalance::{RunningChange, await_nodes, name, node};
+use crate::cluster::rebalance::{RunningChange, await_nodes, count, name, node};
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_ok};
 use crate::support::process::wait_until;
@@ -118,7 +115,12 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
     // The command waits for this field to change.
     let paused = new.connect().find_stat("stats cluster", "copies_paused");
     assert_eq!(paused.as_deref(), Some("0"));
-    larder_fails(&first, &rebalance(&["join", &entry]), 1, "a node is down");
+    larder_fails(
+        &first,
+        &rebalance(&["join", &entry]),
+        1,
+        &format!("{} does not answer", node(&cluster.servers[2])),
+    );
     larder_ok(&first, &rebalance(&["replace", &failed, &entry]));
     adopt_new_list(&mut cluster, 2, Some(new));
     expect_sessions(&cluster);
@@ -153,98 +155,40 @@ fn begin_removing_stopped_node(cluster: &Cluster) -> RunningChange {
 }
 
 #[test]
-fn a_failed_node_that_returns_while_it_is_removed_sets_no_counter_back() {
+fn a_failed_node_that_returns_while_it_is_removed_is_closed_and_sets_no_counter_back() {
     larder_test_support::long_running!();
     let mut cluster = start_with_stopped_node();
-    let current = 1_000_000_000;
-    write_on_failover_nodes(&cluster, &current.to_string());
-    let change = begin_removing_stopped_node(&cluster);
-    let mut keys = cluster.keys_of(2);
-
-    // Two clients still have the old list.
-    cluster.resume(2);
-    let [mut counting, mut storing] = [(); 2].map(|()| cluster.servers[2].connect());
-    let session = keys.pop().expect("a key");
-    let is_over = AtomicBool::new(false);
-    let is_migrated = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            for key in keys.iter().cycle().take_while(|_| !is_over.load(Relaxed)) {
-                counting.command(&format!("incr {key} 1"));
-            }
-        });
-        // Once the stale items are gone, writes to the node are migrated again.
-        let mut others = [0, 1].map(|index| cluster.servers[index].connect());
-        let is_migrated = wait_until(|| {
-            storing.command(&format!("ms {session} 3\r\nnew"));
-            let request = format!("mg {session} s");
-            others.iter_mut().any(|it| it.command(&request) == "HD s3")
-        });
-        is_over.store(true, Relaxed);
-        is_migrated
-    });
-    change.signal(Signal::KILL);
-    change.end();
-    assert!(is_migrated);
-    for server in &cluster.servers[..2] {
-        let mut client = server.connect();
-        for key in &keys {
-            let reply = client.command(&format!("incr {key} 1"));
-            let is_current = reply.parse().is_ok_and(|count: u64| count > current);
-            assert!(is_current || reply == "NOT_FOUND", "{key}: {reply}");
-        }
-    }
-}
-
-#[test]
-fn a_failed_node_that_returns_twice_while_it_is_removed_keeps_no_stale_value() {
-    larder_test_support::long_running!();
-    let mut cluster = start_with_stopped_node();
+    write_on_failover_nodes(&cluster, "1000");
     let change = begin_removing_stopped_node(&cluster);
     let keys = cluster.keys_of(2);
-    // For each key, whether the server has a value as long as this one.
-    let has = |server: &Server, value: &str| -> Vec<bool> {
-        let mut client = server.connect();
-        let size = format!("HD s{}", value.len());
-        let has_value = |key| client.command(&format!("mg {key} s")) == size;
-        keys.iter().map(has_value).collect()
+    // What a client with the old list finds.
+    let is_closed = |server: &Server| {
+        let reply = server.connect().command(&format!("incr {} 1", keys[0]));
+        reply.starts_with("SERVER_ERROR the key is moving") && count(server, &keys) == 0
     };
-    let is_on_both_others = |cluster: &Cluster, value: &str| {
-        let [first, second] = [0, 1].map(|index| has(&cluster.servers[index], value));
-        first
-            .iter()
-            .zip(second)
-            .any(|(first, second)| *first && second)
-    };
+    cluster.resume(2);
+    let was_closed = wait_until(|| is_closed(&cluster.servers[2]));
 
-    cluster.resume(2);
-    let mut with_old_list = cluster.servers[2].connect();
-    let is_first_migrated = wait_until(|| {
-        for key in &keys {
-            with_old_list.command(&format!("ms {key} 5\r\nfirst"));
-        }
-        is_on_both_others(&cluster, "first")
-    });
-    // The last of these writes must be marked as migrated before the node stops.
-    let mut has_migrated_cas = |key: &String| {
-        let reply = with_old_list.command(&format!("mg {key} c"));
-        reply == "EN" || reply.len() > "HD c".len() + 15
+    let placement = Placement::new(HashingScheme::Gomemcache, &cluster.list.nodes()[..2], &[]);
+    let mut clients = [0, 1].map(|index| cluster.servers[index].connect());
+    let increment = |key: &String| {
+        let owner = placement.owner(key.as_bytes()).expect("a node");
+        clients[owner].command(&format!("incr {key} 1"))
     };
-    let is_marked = wait_until(|| keys.iter().all(&mut has_migrated_cas));
-    cluster.stop(2, Signal::TERM);
-    let is_second_migrated = wait_until(|| {
-        write_on_failover_nodes(&cluster, "second");
-        is_on_both_others(&cluster, "second")
-    });
-    cluster.resume(2);
-    let is_gone = wait_until(|| !has(&cluster.servers[2], "first").contains(&true));
+    let counters: Vec<_> = keys.iter().map(increment).collect();
     change.signal(Signal::KILL);
     change.end();
-    assert!(is_first_migrated && is_marked && is_second_migrated);
-    assert!(is_gone);
+    assert!(was_closed, "{}", cluster.logs());
+    assert_eq!(counters, vec!["1001"; keys.len()]);
+
+    // It stays closed across another restart, without the command.
+    cluster.stop(2, Signal::TERM);
+    cluster.resume(2);
+    assert!(is_closed(&cluster.servers[2]), "{}", cluster.logs());
 }
 
 #[test]
-fn join_asks_for_the_hashing_scheme_instead_of_leaving_duplicates() {
+fn join_asks_for_the_hashing_scheme_before_it_pauses_replication() {
     larder_test_support::long_running!();
     let cluster = Cluster::start(2, &[DALLI_RULE]);
     // Too few keys to show the scheme.
@@ -268,7 +212,7 @@ fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
     cluster.replace_host(2);
     let first = name(&cluster.servers[0]);
     let clean = ["cluster", "clean", "--placement=dalli"];
-    larder_fails(&first, &clean, 1, "lacks the node list");
+    larder_fails(&first, &clean, 1, "serves another node list");
     let dump = larder(&first, &["--cluster", "--placement=dalli", "dump"], b"");
     let errors = String::from_utf8_lossy(&dump.stderr);
     assert!(errors.contains("has not recovered its items"), "{errors}");

@@ -5,9 +5,9 @@ use rustix::process::Signal;
 use super::nodes::Cluster;
 use super::{RULE, set, value};
 use crate::admin::{admin_address, get, scrape};
-use crate::cluster::rebalance::name;
+use crate::cluster::rebalance::{count, name};
 use crate::support::Server;
-use crate::support::cli::{larder, larder_fails, larder_ok};
+use crate::support::cli::{larder, larder_ok};
 use crate::support::process::{thread_count, wait_until};
 
 /// Waits until doctor, the page and a metric show a problem.
@@ -56,13 +56,10 @@ fn a_lost_node_and_one_without_copies_are_reported() {
     cluster.stop(1, Signal::KILL);
     set(&mut cluster.servers[0].connect(), &keys[0], "2");
     let clean = ["cluster", "clean", "--placement", "gomemcache"];
-    larder_fails(
-        &name(&cluster.servers[0]),
-        &clean,
-        1,
-        "replicas of a node that is down",
-    );
-    assert_eq!(cluster.servers[0].connect().stat("curr_items"), 200);
+    larder_ok(&name(&cluster.servers[0]), &clean);
+    // It keeps the replicas of the node that is down.
+    let all = [keys, cluster.keys_of(1)].concat();
+    assert_eq!(count(&cluster.servers[0], &all), 200);
     let metric = "larder_copies_behind_seconds";
     await_report(&cluster.servers[0], ", with 1 changes pending", metric, 5.0);
     cluster.flags.clear();
