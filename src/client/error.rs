@@ -30,6 +30,9 @@ pub enum ClientError {
     /// The server returned this error.
     #[error("{}", refusal(.0))]
     Refused(String),
+    /// The command will not go on, because of the state of the cluster.
+    #[error("{0}")]
+    Declined(String),
     /// A condition was not met, such as that of `add`.
     #[error("{0}")]
     ConditionFailed(&'static str),
@@ -84,6 +87,7 @@ impl ClientError {
             Self::NotFound
             | Self::NamesNotFound(_)
             | Self::Refused(_)
+            | Self::Declined(_)
             | Self::ConditionFailed(_) => 1,
             Self::Usage(_) => 2,
             // clap reports `--help` as an error too, with exit code 0.

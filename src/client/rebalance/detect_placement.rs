@@ -78,7 +78,7 @@ impl KnownClients {
         match sample.clients(nodes, &context.unhashed) {
             FoundClients::Known(rules) => Ok(Self::new(rules, Certainty::Seen)),
             FoundClients::TooFew => Ok(Self::unknown(&context.unhashed)),
-            FoundClients::Unknown { best, percent } => Err(ClientError::refused(format!(
+            FoundClients::Unknown { best, percent } => Err(ClientError::Declined(format!(
                 "no known hashing scheme explains the client requests ({} explains {percent} %): some have an old \
                  node list, are behind a load balancer, or use a scheme that larder does not know. \
                  Nothing was changed",
@@ -105,7 +105,7 @@ impl KnownClients {
             FoundClients::TooFew => "too few requests show the right one".to_owned(),
             FoundClients::Unknown { .. } => "no known hashing scheme explains them".to_owned(),
         };
-        Err(ClientError::refused(format!(
+        Err(ClientError::Declined(format!(
             "--placement {} explains only {percent} % of the keys that clients request, so items in use would be deleted; {shown}. \
              Nothing was changed",
             names(&named.rules)
@@ -187,8 +187,13 @@ fn sample_node(
         false => "fetchers",
     };
     let line = connection.watch(streams)?;
-    if line != b"OK" {
-        return Err(reply_error(&line).at(&address));
+    match &line[..] {
+        b"OK" => {}
+        b"CLIENT_ERROR watch commands not allowed" => {
+            let cause = "watch commands not allowed: restart it without -W";
+            return Err(ClientError::ConditionFailed(cause).at(&address));
+        }
+        _ => return Err(reply_error(&line).at(&address)),
     }
     let mut sampled = Duration::ZERO;
     while sampled < SAMPLE_DURATION_MIN || sample.count() < SAMPLE_COUNT && sampled < time_max {

@@ -145,7 +145,7 @@ pub(super) fn must_be_cleared(
         || node_lists::may_be_outdated(context)?
         || detect_placement::has_clients(context, node)?
     {
-        return Err(ClientError::refused(format!(
+        return Err(ClientError::Declined(format!(
             "{node} has items that may be in use, so nothing was changed; --no-move lists it with them"
         )));
     }

@@ -59,7 +59,7 @@ pub(super) fn wait_until_settled(
             let obstacle = match (has_list, report.word("source")) {
                 (true, _) => obstacle(&report, running),
                 (false, "none") => {
-                    return Err(ClientError::refused(format!(
+                    return Err(ClientError::Declined(format!(
                         "{node} lacks the node list, so its items may exist only as replicas. Run \
                          `larder cluster join '{node}'` first, or stop that node"
                     )));
@@ -81,7 +81,7 @@ pub(super) fn wait_until_settled(
                 sleep(POLL_INTERVAL);
             }
             Some((Obstacle::Recovery, node)) => {
-                return Err(ClientError::refused(format!(
+                return Err(ClientError::Declined(format!(
                     "{node} has not received its items from the replicas yet; repeat the command when \
                      `larder cluster nodes` shows it as current"
                 )));

@@ -29,7 +29,7 @@ pub(super) fn choose(
         .drain(old.len()..)
         .any(|added| shows_clients(&added))
     {
-        return Err(ClientError::refused(
+        return Err(ClientError::ConditionFailed(
             "clients use a node that the list does not have, so its items cannot be replaced",
         ));
     }
@@ -38,8 +38,8 @@ pub(super) fn choose(
         mut rules,
         certainty,
     } = match KnownClients::from_requests(context, old, &requests) {
-        Err(ClientError::Refused(words)) if context.placements.is_empty() && old != new => {
-            return Err(ClientError::Refused(format!(
+        Err(ClientError::Declined(words)) if context.placements.is_empty() && old != new => {
+            return Err(ClientError::Declined(format!(
                 "{words}; --no-move changes only the list"
             )));
         }
@@ -64,7 +64,7 @@ pub(super) fn choose(
                 "several hashing schemes fit, and they would move different keys",
                 &rules.clients,
             ),
-            false => ClientError::refused(format!(
+            false => ClientError::Declined(format!(
                 "{} would move different keys. Name one scheme with --placement, or use --no-move if clients use \
                  several. Nothing was changed",
                 names(&rules)
@@ -135,7 +135,7 @@ fn question(cause: &str, likely: &[Client]) -> ClientError {
         ..=LIKELY_COUNT_MAX => format!("probably {}", names.join(" or ")),
         _ => "such as pymemcache, dalli or ketama (see `larder cluster owner --help`)".to_owned(),
     };
-    ClientError::refused(format!(
+    ClientError::Declined(format!(
         "{cause}: name the clients with --placement, {values}. If they use several schemes, only --no-move works. \
          Nothing was changed"
     ))

@@ -120,7 +120,7 @@ impl<'n> StoredKeys<'n> {
         if best < percent + 20 + 100 * (KEY_COUNT_MIN / 4) / count {
             return Ok(percent);
         }
-        Err(ClientError::refused(format!(
+        Err(ClientError::Declined(format!(
             "--placement {} would delete items in use; the stored keys show: {}. Nothing was changed",
             client.name(),
             super::detect_placement::names(&PlacementRules { clients, unhashed })

@@ -215,7 +215,7 @@ pub(super) fn error_of(failure: Failure) -> ClientError {
         }
         Failure::Interrupted => return ClientError::Interrupted,
     };
-    ClientError::refused(text)
+    ClientError::Declined(text)
 }
 
 /// Once a rebalance has begun, `--no-move` is no remedy for a node that is lost.
@@ -227,7 +227,7 @@ pub(super) fn error_after_start(failure: Failure, is_published: bool) -> ClientE
         true => ". Repeat the command when it is back, or remove it with `larder cluster leave`",
         false => "",
     };
-    ClientError::refused(format!("{node} does not answer: {}{advice}", cause.0))
+    ClientError::Declined(format!("{node} does not answer: {}{advice}", cause.0))
 }
 
 /// Describes the state of the cluster after a rebalance has stopped.

@@ -154,6 +154,7 @@ fn hand_over_after_the_publication(signal: Signal) {
     ListClient::new(&all[..2]).expect_closed(&moving);
 
     let result = run(all[0], &["join", &node(&new)]);
+    assert!(!result.contains("may have cost"), "{result}");
     client.expect(&moving, "newer", &result);
     client.expect(&staying, &filled(), &result);
     assert_eq!(

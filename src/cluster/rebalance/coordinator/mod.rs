@@ -137,6 +137,8 @@ pub struct Coordinator<'c, C> {
     has_relay: bool,
     /// How many lost links have been reported.
     lost_count: usize,
+    /// A target had closed a share, and so dropped its items.
+    has_released: bool,
     /// A node may serve the new list of the last change, or knows that it is coming.
     is_published: bool,
 }
@@ -156,6 +158,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
             has_begun: false,
             has_relay: false,
             lost_count: 0,
+            has_released: false,
             is_published: false,
         }
     }
@@ -369,7 +372,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
     /// Passes all turns to one side, and closes the links. Returns the counts, and whether a link was lost.
     fn finish_relay(&mut self, side: Side, unlink: Unlink) -> (Counts, bool) {
         if !std::mem::take(&mut self.has_relay) {
-            return (Counts::default(), true);
+            return (Counts::default(), false);
         }
         self.cluster.with_relay(|relay| relay.finish(side, unlink));
         while !self.cluster.with_relay(|relay| relay.is_finished()) {

@@ -28,7 +28,7 @@ impl<C: Cluster> Coordinator<'_, C> {
     pub(super) fn finish(&mut self, routes: &Routes, wanted: &[Node]) -> Result<Outcome, Failure> {
         self.is_published = true;
         let mut result = self.await_clients(routes, wanted);
-        let (counts, has_lost_items) = self.finish_relay(Side::Target, Unlink::Keep);
+        let (counts, has_lost_link) = self.finish_relay(Side::Target, Unlink::Keep);
         // After an early end, the sources stay closed, because some clients may still have the old list.
         if result.is_ok() {
             for (index, node) in routes.nodes.iter().enumerate() {
@@ -43,7 +43,7 @@ impl<C: Cluster> Coordinator<'_, C> {
         result.map(|()| Outcome {
             plan: routes.plan.clone(),
             counts,
-            has_lost_items,
+            has_lost_items: has_lost_link || self.has_released,
         })
     }
 
@@ -140,6 +140,7 @@ impl<C: Cluster> Coordinator<'_, C> {
             let shares: Vec<_> = gained.filter(is_closed_for_good).collect();
             if !shares.is_empty() {
                 let plan = plan.clone();
+                self.has_released = true;
                 // The next round tries again.
                 drop(self.ask(node, &Request::Release { plan, shares }));
             }
