@@ -138,8 +138,8 @@ impl ClusterConfig {
         self.source() == ClusterSource::None && self.state_file.is_none() && self.pair.is_none()
     }
 
-    /// Keeps the list and the state of a rebalance in `directory`. A line in the packaged configuration could not do that:
-    /// an upgrade leaves an edited file alone, and a copy for another instance would name the same state file.
+    /// Keeps the list and the state of a rebalance in `directory`. A line in the packaged configuration could not do
+    /// that: an upgrade leaves an edited file alone, and a copy for another instance would name the same state file.
     pub(super) fn default_state_file(&mut self, directory: &Path) {
         if self.state_file.is_none() && self.pair.is_none() {
             self.state_file = Some(directory.join("cluster"));
