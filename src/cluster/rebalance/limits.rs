@@ -13,7 +13,7 @@ pub struct Limits {
     /// The shortest time for which a closed share stays closed. It exceeds `silence`, so the other node has lost its
     /// link by then.
     pub takeover: Duration,
-    /// How long a turn stays, so that a pipeline gets further than one write.
+    /// How long the turns stay with a busy side, so that a pipeline gets further than one write.
     pub dwell: Duration,
     /// The pause between two exchanges with a node, while clients use both lists and otherwise.
     pub busy_poll: Duration,
@@ -40,7 +40,7 @@ impl Default for Limits {
             hold: Duration::from_millis(500),
             silence: Duration::from_secs(10),
             takeover: Duration::from_secs(30),
-            dwell: Duration::from_millis(1),
+            dwell: Duration::from_millis(3),
             busy_poll: Duration::from_micros(500),
             idle_poll: Duration::from_millis(3),
             heartbeat: Duration::from_millis(15),
@@ -90,6 +90,10 @@ pub(super) enum Safeguard {
     RestartCloses,
     /// It also drops its replicated items.
     RestartDropsReplicated,
+    /// And it takes no write to a replicated key until its replication has resumed.
+    RestartRefusesWrites,
+    /// A migration begins without replicas.
+    StartDropsReplicas,
     /// While replication is paused, a node takes no write in place of another.
     NoFailoverWrites,
     /// The sources know of the list before it is published.
@@ -98,4 +102,6 @@ pub(super) enum Safeguard {
     WaitsForClients,
     /// A change is abandoned only after a list in a file or DNS has had time to arrive.
     AbandonWaits,
+    /// A repeated command that fails leaves the shares open to the list that an earlier one has printed.
+    RepeatKeepsShares,
 }

@@ -1,7 +1,7 @@
 //! The coordinator's part in the shares: decides what each link carries next, and when turns pass.
 //!
 //! Each link has at most one exchange in flight, and the links are independent, so a slow node delays only its own
-//! shares. A client needs the turns of one side of all shares, so those pass together.
+//! shares. A client needs the turns of one side of all shares, so those pass together, in phases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,6 +12,10 @@ use super::plan::{NodeIndex, Routes, ShareId, Side};
 
 /// For how long a side counts as in use after it has asked for the turn.
 const USE_TIME: Duration = Duration::from_secs(1);
+
+/// A side that has changed this many keys in its last phase gets the whole of [`Limits::dwell`] in the next. One that
+/// needs a turn for a single write gives it back at once.
+const BUSY_WRITE_COUNT: u32 = 32;
 
 /// What a link does next.
 #[derive(Debug)]
@@ -60,11 +64,25 @@ struct Link {
     scan: Option<Scan>,
 }
 
+/// The time in which one side is given the turns that it uses.
+#[derive(Debug)]
+struct Phase {
+    side: Side,
+    /// The earliest end. Until all turns have arrived, it only keeps a slow node from delaying the other side.
+    until: Duration,
+    dwell: Duration,
+    /// Requests are waiting on the other side.
+    is_contested: bool,
+}
+
 #[derive(Debug)]
 pub struct Relay {
     limits: Limits,
     flows: BTreeMap<ShareId, Flow>,
     links: BTreeMap<NodeIndex, Link>,
+    phase: Phase,
+    /// The keys that each side has changed since its last phase began.
+    write_counts: [u64; 2],
     began: Duration,
     /// The limit of the first copy, in items per second, and the items that count against it.
     rate: Option<u32>,
@@ -105,6 +123,13 @@ impl Relay {
             limits,
             flows,
             links,
+            phase: Phase {
+                side: Side::Source,
+                until: now,
+                dwell: Duration::ZERO,
+                is_contested: false,
+            },
+            write_counts: [0; 2],
             began: now,
             rate: rate.filter(|rate| *rate > 0),
             granted: 0,
@@ -130,6 +155,9 @@ impl Relay {
                 true => self.limits.busy_poll,
                 false => self.limits.idle_poll,
             };
+        if self.phase.is_contested {
+            due_at = due_at.min(self.phase.until);
+        }
         for id in &link.shares {
             let (flow, side) = (&self.flows[id], id.side_of(node));
             match &flow.waiting {
@@ -155,16 +183,19 @@ impl Relay {
 
     /// From when on the writer must give up the turn.
     fn pass_at(&self, flow: &Flow) -> Option<Duration> {
-        let must_pass = flow.must_pass
-            || self.finish.is_some()
-            // Only the source can continue the first copy.
-            || flow.writer == Side::Target && !flow.is_copied;
-        flow.turn_at
-            .filter(|_| must_pass)
-            .map(|at| at + self.limits.dwell)
+        let turn_at = flow.turn_at?;
+        // Only the source can continue the first copy.
+        let is_needed = self.finish.is_some() || flow.writer == Side::Target && !flow.is_copied;
+        match flow.must_pass {
+            true => Some(turn_at),
+            false => is_needed.then(|| turn_at + self.limits.dwell),
+        }
     }
 
     pub fn next(&mut self, node: NodeIndex, now: Duration) -> Next {
+        if self.phase.is_contested && now >= self.phase.until {
+            self.begin_phase(self.phase.side.other(), now);
+        }
         match self.due_at(node, now) {
             None => return Next::Stop,
             Some(due_at) if due_at > now => return Next::Wait(due_at),
@@ -243,8 +274,11 @@ impl Relay {
             return false;
         };
         let is_urgent = |taken: &Taken| taken.has_more || taken.batch.has_turn;
-        let is_eventful =
-            !reply.wanted.is_empty() || self.finish.is_some() || reply.taken.iter().any(is_urgent);
+        let has_delivered = !link.delivering.is_empty();
+        let is_eventful = has_delivered
+            || !reply.wanted.is_empty()
+            || self.finish.is_some()
+            || reply.taken.iter().any(is_urgent);
         (link.stamp, link.answered_at) = (reply.stamp, Some(now));
         (link.scan, link.is_unlinking) = (Some(reply.scan), false);
         self.granted = self.granted - link.granted as u64 + reply.counts.copied;
@@ -259,6 +293,12 @@ impl Relay {
                     self.unlink(id, side, unlink);
                 }
             }
+        }
+        if has_delivered && self.has_all_turns(now) {
+            self.phase.until = self.phase.until.min(now + self.phase.dwell);
+        }
+        if let Some(taken) = reply.taken.iter().find(|it| it.batch.size() > 0) {
+            self.write_counts[taken.share.side_of(node) as usize] += reply.counts.changed;
         }
         for taken in reply.taken {
             let side = taken.share.side_of(node);
@@ -289,21 +329,43 @@ impl Relay {
         is_eventful
     }
 
-    /// Asks for the turn of these shares, and of all others that this side has lately needed.
+    /// Notes that requests are waiting for the turns of these shares.
     fn want<'i>(&mut self, ids: impl Iterator<Item = &'i ShareId>, side: Side, now: Duration) {
-        let mut is_waiting = false;
         for id in ids {
-            if let Some(flow) = self.flows.get_mut(id) {
-                flow.used_until[side as usize] = now + USE_TIME;
-                is_waiting |= flow.writer != side;
+            let Some(flow) = self.flows.get_mut(id) else {
+                continue;
+            };
+            flow.used_until[side as usize] = now + USE_TIME;
+            if flow.writer != side {
+                self.busy_until = now + USE_TIME;
+                flow.must_pass |= side == self.phase.side;
+                self.phase.is_contested |= side != self.phase.side;
             }
         }
-        if is_waiting {
-            self.busy_until = now + USE_TIME;
-            for flow in self.flows.values_mut() {
-                flow.must_pass |= flow.writer != side && now < flow.used_until[side as usize];
-            }
+    }
+
+    /// Asks for all turns that this side has lately needed.
+    fn begin_phase(&mut self, side: Side, now: Duration) {
+        let write_count = std::mem::take(&mut self.write_counts[side as usize]);
+        let write_count = write_count.try_into().unwrap_or(u32::MAX);
+        self.phase = Phase {
+            side,
+            until: now + self.limits.lag / 2,
+            dwell: self.limits.dwell * write_count.min(BUSY_WRITE_COUNT) / BUSY_WRITE_COUNT,
+            is_contested: false,
+        };
+        for flow in self.flows.values_mut() {
+            flow.must_pass |= flow.writer != side && now < flow.used_until[side as usize];
         }
+        if self.has_all_turns(now) {
+            self.phase.until = now + self.phase.dwell;
+        }
+    }
+
+    fn has_all_turns(&self, now: Duration) -> bool {
+        let side = self.phase.side;
+        let mut used = (self.flows.values()).filter(|flow| now < flow.used_until[side as usize]);
+        used.all(|flow| flow.writer == side && flow.turn_at.is_some())
     }
 
     /// Stops carrying a share. `side` goes on as `unlink` says, and the other side is cut.

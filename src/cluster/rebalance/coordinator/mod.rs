@@ -134,6 +134,8 @@ pub struct Coordinator<'c, C> {
     refresh: Duration,
     limits: Limits,
     has_begun: bool,
+    /// An earlier attempt has left shares, and may have given the operator its list.
+    follows_attempt: bool,
     has_relay: bool,
     /// How many lost links have been reported.
     lost_count: usize,
@@ -156,6 +158,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
             refresh,
             limits,
             has_begun: false,
+            follows_attempt: false,
             has_relay: false,
             lost_count: 0,
             has_released: false,
@@ -178,7 +181,9 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
         let routes = Routes::new(self.plan(migration)?);
         if let Err(failure) = self.open(&routes) {
             self.cluster.close_links();
-            self.withdraw(&routes);
+            if !self.follows_attempt {
+                self.withdraw(&routes);
+            }
             return Err(failure);
         }
         let relay = Relay::new(&routes, rate, self.cluster.now(), self.limits);
@@ -188,7 +193,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
         let result = self.copy(&routes, &mut is_declared);
         if let Err(failure) = result.and_then(|()| self.announce(&routes)) {
             // A list that the operator has been given may still arrive, and must then close the sources.
-            let may_arrive = is_declared || self.is_published;
+            let may_arrive = is_declared || self.follows_attempt || self.is_published;
             self.finish_relay(
                 Side::Source,
                 if may_arrive {
@@ -224,7 +229,11 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
                     let version = plan.new.version().max(list.version().saturating_add(1));
                     plan.new = plan.new.with_version(version);
                 }
-                Ok(_) => {}
+                Ok(status) => {
+                    self.follows_attempt |= status.change.is_some()
+                        && self.origin == ListOrigin::Declared
+                        && !self.limits.test_omits(Safeguard::RepeatKeepsShares);
+                }
                 Err(Failure::Unreachable(..))
                     if !plan.new.nodes().contains(node)
                         && plan.failed.len() + 1 < plan.old.nodes().len() =>

@@ -93,6 +93,8 @@ pub(super) struct Change {
     /// A share that the node has got for good is removed.
     pub(super) shares: BTreeMap<ShareId, Share>,
     pub(super) has_paused_replication: bool,
+    /// The node has started during this pause of replication.
+    pub(super) has_restarted: bool,
     /// The change only remains until replication has resumed.
     pub(super) has_ended: bool,
 }
@@ -114,6 +116,7 @@ impl Change {
             link: None,
             shares: shares.iter().map(closed).collect(),
             has_paused_replication: true,
+            has_restarted: false,
             has_ended: false,
         }
     }
@@ -147,8 +150,18 @@ impl Change {
         change
     }
 
-    /// Gives the sources the turn.
-    pub(super) fn start(&mut self) {
+    /// Gives the sources the turn. No node owes another a write by now, so all replicas can go. Replication would keep
+    /// some, and under a later list take them for the writes of a failover.
+    pub(super) fn start(&mut self, host: &impl Host, limits: &Limits) {
+        if !limits.test_omits(Safeguard::StartDropsReplicas) {
+            for prefix in &self.plan().scheme.replicated {
+                let view = Arc::clone(&self.view);
+                let filter = move |key: &[u8], _| {
+                    view.routes.source(key, view.own) != Some(view.own) && !is_own_key(key)
+                };
+                host.flush_where(prefix, None, Arc::new(filter));
+            }
+        }
         for (id, share) in &mut self.shares {
             share.state = match id.side_of(self.view.own) {
                 Side::Source => State::FIRST_WRITER,
@@ -193,6 +206,15 @@ impl Change {
         limits: &Limits,
         waker: &dyn Fn() -> Option<Waker>,
     ) -> Admission {
+        // When replication resumes, an older write that a failover node has taken would replace this one.
+        if access != Access::Read
+            && self.has_restarted
+            && self.view.routes.is_replicated(key)
+            && !is_own_key(key)
+            && !limits.test_omits(Safeguard::RestartRefusesWrites)
+        {
+            return Admission::Refuse;
+        }
         let is_silent = self.link.is_some_and(|link| link.is_silent(now, limits));
         if let Some(share) = id.and_then(|id| self.shares.get_mut(&id)) {
             return share.admit((key, access), (now, is_silent), limits, waker);

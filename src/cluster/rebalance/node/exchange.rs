@@ -139,7 +139,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         host: &impl Host<Cursor = C>,
         carrier: &mut dyn Carrier,
     ) -> Option<Exchanged> {
-        let (view, epoch_s) = self.hear(transitions, link, host.now())?;
+        let (view, epoch_s) = self.hear(transitions, link, host)?;
         let transfer = transitions.transfer.as_mut()?;
         let mut counts = Counts::default();
         for (id, batch) in exchange.gives {
@@ -203,8 +203,9 @@ impl<C: Clone + Default + Eq> Shares<C> {
         &self,
         transitions: &mut Transitions<C>,
         id: LinkId,
-        now: Duration,
+        host: &impl Host,
     ) -> Option<(Arc<View>, i64)> {
+        let now = host.now();
         let mut change = self.change.lock();
         let change: &mut Change = change.as_mut()?;
         let link =
@@ -212,7 +213,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         link.heard_at = now;
         let epoch_s = link.epoch_s;
         if !std::mem::replace(&mut link.is_started, true) {
-            change.start();
+            change.start(host, &self.limits);
             let is_source = change.view.routes.is_in_old_list(change.view.own);
             let ids = change.shares.keys();
             transitions.transfer = Some(Transfer {

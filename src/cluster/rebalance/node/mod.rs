@@ -452,6 +452,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         let is_unsettled = change.is_unsettled(host.now(), &self.limits);
         self.is_unsettled.store(is_unsettled, Ordering::SeqCst);
         change.has_paused_replication = is_unsettled || is_paused;
+        change.has_restarted &= change.has_paused_replication;
         if !change.link.is_some_and(|link| link.is_started) {
             transitions.transfer = None;
         }
@@ -487,6 +488,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         let now = host.now();
         let view = View::new(saved.plan, saved.own);
         let mut change = Change::closed(view, saved.opened_version, &saved.shares, now);
+        change.has_restarted = true;
         if saved.is_published {
             change.publish(now);
         }

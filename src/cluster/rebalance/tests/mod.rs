@@ -20,13 +20,18 @@ mod operator;
 mod oracle;
 mod world;
 
+use std::ops::Range;
+use std::sync::OnceLock;
+use std::{iter, thread};
+
 use larder_test_support::scale::{chosen_seed, everyday_or, scaled};
+use parking_lot::Mutex;
 
 use super::limits::Safeguard;
 use world::Fault;
 
 /// Runs histories on all cores, and returns one that fails.
-fn find_failure(count: u64, faults: &[Fault], omitted: Option<Safeguard>) -> Option<String> {
+fn find_failure(seeds: Range<u64>, faults: &[Fault], omitted: Option<Safeguard>) -> Option<String> {
     let run = |seed: u64| {
         let fault = faults[usize::try_from(seed).unwrap() % faults.len()];
         let failure = operator::run_history(seed, fault, omitted, chosen_seed().is_some()).err()?;
@@ -35,41 +40,50 @@ fn find_failure(count: u64, faults: &[Fault], omitted: Option<Safeguard>) -> Opt
     if let Some(seed) = chosen_seed() {
         return run(seed);
     }
-    let thread_count = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        let spawn = |first| scope.spawn(move || (first..count).step_by(thread_count).find_map(run));
-        let threads: Vec<_> = (0..thread_count as u64).map(spawn).collect();
-        threads
-            .into_iter()
-            .find_map(|thread| thread.join().unwrap())
-    })
+    let (seeds, failure) = (Mutex::new(seeds), OnceLock::new());
+    let next_seed = || seeds.lock().next().filter(|_| failure.get().is_none());
+    let search = || {
+        iter::from_fn(next_seed)
+            .find_map(run)
+            .map(|it| failure.set(it))
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(search);
+        }
+    });
+    failure.into_inner()
 }
 
 #[test]
 fn no_history_has_a_wrong_reply() {
     let count = scaled(everyday_or(1000, 5000), 50_000, 1_000_000);
-    assert_eq!(find_failure(count, Fault::ALL, None), None);
+    assert_eq!(find_failure(0..count, Fault::ALL, None), None);
 }
 
+/// Some safeguards are needed in one of 20,000 histories, so each search begins at the seed that it last printed.
 #[test]
 fn each_safeguard_prevents_a_wrong_reply() {
-    for (safeguard, fault) in [
-        (Safeguard::ReadLease, Fault::Suspension),
-        (Safeguard::AwaitsWrites, Fault::None),
-        (Safeguard::FlushTravels, Fault::None),
-        (Safeguard::RefusalDeletes, Fault::Stall),
-        (Safeguard::OpenDrops, Fault::None),
-        (Safeguard::CloseDrops, Fault::Kill),
-        (Safeguard::AloneFollowsList, Fault::Kill),
-        (Safeguard::TakeoverWaits, Fault::Kill),
-        (Safeguard::RestartCloses, Fault::Restart),
-        (Safeguard::RestartDropsReplicated, Fault::Restart),
-        (Safeguard::NoFailoverWrites, Fault::Restart),
-        (Safeguard::SourcesHearFirst, Fault::Kill),
-        (Safeguard::WaitsForClients, Fault::LateClient),
-        (Safeguard::AbandonWaits, Fault::Kill),
+    for (safeguard, fault, seed) in [
+        (Safeguard::ReadLease, Fault::Suspension, 0),
+        (Safeguard::AwaitsWrites, Fault::None, 0),
+        (Safeguard::FlushTravels, Fault::None, 0),
+        (Safeguard::RefusalDeletes, Fault::Stall, 0),
+        (Safeguard::OpenDrops, Fault::None, 0),
+        (Safeguard::CloseDrops, Fault::Kill, 0),
+        (Safeguard::AloneFollowsList, Fault::Kill, 0),
+        (Safeguard::TakeoverWaits, Fault::Kill, 0),
+        (Safeguard::RestartCloses, Fault::Restart, 0),
+        (Safeguard::RestartDropsReplicated, Fault::Restart, 0),
+        (Safeguard::RestartRefusesWrites, Fault::Restart, 0),
+        (Safeguard::StartDropsReplicas, Fault::Restart, 0),
+        (Safeguard::NoFailoverWrites, Fault::Restart, 0),
+        (Safeguard::SourcesHearFirst, Fault::Kill, 0),
+        (Safeguard::WaitsForClients, Fault::LateClient, 0),
+        (Safeguard::AbandonWaits, Fault::Kill, 0),
+        (Safeguard::RepeatKeepsShares, Fault::Interrupt, 0),
     ] {
-        let failure = find_failure(20_000, &[fault], Some(safeguard));
-        assert!(failure.is_some(), "{safeguard:?} is not needed");
+        let failure = find_failure(seed..seed + 200_000, &[fault], Some(safeguard));
+        println!("without {safeguard:?}: {}", failure.expect("a wrong reply"));
     }
 }
