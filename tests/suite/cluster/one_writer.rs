@@ -95,7 +95,7 @@ impl Application {
         let old = self.value(&key);
         let (reply, value) = match command {
             "incr" => {
-                let sum = (old.parse::<u64>().unwrap() + 1).to_string();
+                let sum = (old.parse::<u64>().expect("a counter") + 1).to_string();
                 (sum.clone(), sum)
             }
             "delete" => ((old != "-").to_string(), "-".to_owned()),
@@ -270,7 +270,7 @@ impl Cluster {
                 }
                 thread::sleep(Duration::from_millis(5));
             }
-            let errors = operator.join().unwrap();
+            let errors = operator.join().expect("the output of the command");
             assert!(change.end().status.success(), "{errors}");
             assert!(overlap_count > 0, "{errors}");
         });
