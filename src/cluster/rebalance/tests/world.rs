@@ -320,7 +320,8 @@ impl World {
 
     fn step_node(&mut self, index: usize) {
         let (saves, evicts) = (
-            self.one_in(2),
+            // A disk that is slow for longer would be a fault.
+            self.one_in(2) || self.now.as_millis().is_multiple_of(500),
             self.fault == Fault::Eviction && self.one_in(20),
         );
         if evicts {
