@@ -27,6 +27,15 @@ pub enum Next {
     Stop,
 }
 
+/// How far the last batch of a share's first copy has got.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum FirstCopy {
+    Running,
+    Taken,
+    Sent,
+    Stored,
+}
+
 /// A share between two links.
 #[derive(Debug)]
 struct Flow {
@@ -38,7 +47,7 @@ struct Flow {
     /// The batch that has been taken and not yet given. Nothing is taken meanwhile.
     waiting: Option<(Side, Batch)>,
     has_more: bool,
-    is_copied: bool,
+    copy: FirstCopy,
     /// When the reader was last sent a batch.
     given_at: Option<Duration>,
     /// Until then, each side counts as in use.
@@ -112,7 +121,7 @@ impl Relay {
                 must_pass: false,
                 waiting: None,
                 has_more: false,
-                is_copied: false,
+                copy: FirstCopy::Running,
                 given_at: None,
                 used_until: [Duration::ZERO; 2],
                 has_passed: false,
@@ -185,7 +194,8 @@ impl Relay {
     fn pass_at(&self, flow: &Flow) -> Option<Duration> {
         let turn_at = flow.turn_at?;
         // Only the source can continue the first copy.
-        let is_needed = self.finish.is_some() || flow.writer == Side::Target && !flow.is_copied;
+        let is_needed =
+            self.finish.is_some() || flow.writer == Side::Target && flow.copy == FirstCopy::Running;
         match flow.must_pass {
             true => Some(turn_at),
             false => is_needed.then(|| turn_at + self.limits.dwell),
@@ -207,7 +217,7 @@ impl Relay {
         link.granted = match link
             .shares
             .iter()
-            .all(|id| self.flows[id].is_copied || id.target == node)
+            .all(|id| self.flows[id].copy != FirstCopy::Running || id.target == node)
         {
             true => 0,
             false => self.grant(now),
@@ -235,6 +245,9 @@ impl Relay {
                 size += batch.size();
                 if batch.has_turn {
                     link.delivering.push(id);
+                }
+                if flow.copy == FirstCopy::Taken {
+                    flow.copy = FirstCopy::Sent;
                 }
                 exchange.gives.push((id, batch));
             } else if flow.writer == side && flow.waiting.is_none() {
@@ -283,6 +296,15 @@ impl Relay {
         (link.scan, link.is_unlinking) = (Some(reply.scan), false);
         self.granted = self.granted - link.granted as u64 + reply.counts.copied;
         self.counts.add(reply.counts);
+        for id in link.shares.iter().filter(|id| id.target == node) {
+            if let Some(flow) = self
+                .flows
+                .get_mut(id)
+                .filter(|it| it.copy == FirstCopy::Sent)
+            {
+                flow.copy = FirstCopy::Stored;
+            }
+        }
         for id in std::mem::take(&mut link.delivering) {
             if let Some(flow) = self.flows.get_mut(&id) {
                 flow.turn_at = Some(now);
@@ -306,7 +328,9 @@ impl Relay {
                 continue;
             };
             flow.has_more = taken.has_more && !taken.batch.has_turn;
-            flow.is_copied |= taken.is_copied && side == Side::Source;
+            if flow.copy == FirstCopy::Running && taken.is_copied && side == Side::Source {
+                flow.copy = FirstCopy::Taken;
+            }
             if taken.batch.has_turn {
                 (flow.writer, flow.turn_at, flow.must_pass) = (side.other(), None, false);
                 flow.has_passed = self.finish.is_some();
@@ -314,6 +338,7 @@ impl Relay {
             let is_due = flow
                 .given_at
                 .is_none_or(|at| now >= at + self.limits.heartbeat);
+            let is_due = is_due || flow.copy == FirstCopy::Taken;
             if taken.batch.has_turn || taken.batch.size() > 0 || is_due {
                 flow.given_at = Some(now);
                 flow.waiting = Some((side.other(), taken.batch));
@@ -417,12 +442,15 @@ impl Relay {
         self.flows.is_empty() && self.links.values().all(is_done)
     }
 
-    /// Whether the first copy has been taken. Its last batches precede any turn.
+    /// Whether the targets have stored the first copy.
     pub(super) fn is_copied(&self) -> bool {
         self.links
             .values()
             .all(|link| link.scan == Some(Scan::Done))
-            && self.flows.values().all(|flow| flow.is_copied)
+            && self
+                .flows
+                .values()
+                .all(|flow| flow.copy == FirstCopy::Stored)
     }
 
     /// The nodes whose links have failed, each with the cause.

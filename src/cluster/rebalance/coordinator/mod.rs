@@ -264,6 +264,13 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
         for (index, node) in running() {
             epochs.push(self.find_epoch(index, node)?);
         }
+        // A node that has just returned would stop waiting for these writes, and serve its old values.
+        let owes_nothing = |status: &Status| !running().any(|(_, it)| status.owed.contains(it));
+        let until = self.cluster.now() + self.limits.silence / 2;
+        for (_, node) in running().filter(|_| !routes.plan.scheme.replicated.is_empty()) {
+            self.await_status(node, until, owes_nothing)?
+                .ok_or_else(|| Failure::FailoverWrites(node.clone()))?;
+        }
         // The old nodes come first, so a server that is listed twice is refused before it is taken for a new one.
         for ((own, node), epoch_s) in running().zip(epochs) {
             let plan = routes.plan.clone();
@@ -276,7 +283,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
             let is_ready = |status: &Status| status.is_saved && !status.is_replicating;
             let status = self.await_status(node, until, is_ready)?;
             let status = status.ok_or_else(|| Failure::NotSaved(node.clone()))?;
-            if running().any(|(_, other)| status.owed.contains(other)) {
+            if !owes_nothing(&status) {
                 return Err(Failure::FailoverWrites(node.clone()));
             }
         }

@@ -287,6 +287,8 @@ impl<C: Clone + Default + Eq> Shares<C> {
         let served = host.served_list();
         let is_expected = |served: &NodeList| match view.routes.is_in_old_list(view.own) {
             true => served.nodes() == plan.old.nodes(),
+            // Another command has made this change while this one was suspended.
+            false if served.nodes() == plan.new.nodes() => served.version() < plan.new.version(),
             false => {
                 served.nodes() == plan.old.nodes()
                     || served.nodes().len() == 1

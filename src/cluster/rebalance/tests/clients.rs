@@ -215,6 +215,8 @@ impl World {
                 if self.fault == Fault::Stall
                     && operation.access() == Access::Overwrite
                     && KEYS[key][0] != b'c'
+                    // It may have been refused at once, as a write to a failover node.
+                    && !self.is_replicated(key)
                 {
                     self.doomed
                         .extend(self.oracle.current[key].map(|entry| (key, entry.value)));
