@@ -281,7 +281,9 @@ pub(crate) fn replace(context: &CliContext, old: &NodeList, new: &NodeList) -> C
 
 /// Tells the operator what to put in the file or in DNS. `source` is the result of [`declared_in`].
 pub(crate) fn declaration(source: &str, new: &NodeList) -> String {
-    let mut text = format!("the keys have been migrated. Now change the list in {source} to:");
+    let mut text = format!(
+        "the keys have been migrated, so keep this command running. Now change the list in {source} to:"
+    );
     if source == NODES_FILE {
         text += &format!("\nversion {}", new.version());
     }

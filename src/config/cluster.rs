@@ -142,7 +142,12 @@ impl ClusterConfig {
     /// that: an upgrade leaves an edited file alone, and a copy for another instance would name the same state file.
     pub(super) fn default_state_file(&mut self, directory: &Path) {
         if self.state_file.is_none() && self.pair.is_none() {
-            self.state_file = Some(directory.join("cluster"));
+            // A node whose source is removed must not go on serving the list of its former cluster.
+            let name = match self.source() {
+                ClusterSource::None => "cluster".to_owned(),
+                source => format!("cluster-{}", source.name()),
+            };
+            self.state_file = Some(directory.join(name));
         }
     }
 
@@ -285,7 +290,7 @@ mod tests {
             (
                 "--cluster-etcd http://etcd:2379",
                 &service,
-                Some("/a/cluster"),
+                Some("/a/cluster-etcd"),
             ),
             ("-v", &service[..1], None),
         ] {

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{late_clients, summary};
-use crate::client::connection::reply_error;
+use crate::client::connection::{ConnectOptions, reply_error};
 use crate::client::node_lists;
 use crate::client::suspension::{DeferredSuspension, DeferredTermination};
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::cluster::rebalance::{
-    Cluster, Event, Next, NodeIndex, PROTOCOL_VERSION, Relay, Reply, Request, Routes, Unreachable,
+    Cluster, Event, Limits, Next, NodeIndex, PROTOCOL_VERSION, Relay, Reply, Request, Routes,
+    Unreachable,
 };
 use crate::cluster::{Node, NodeList};
 use crate::protocol::text::messages;
@@ -23,7 +24,18 @@ pub(super) struct NodeConnection(pub(super) ClientConnection);
 
 impl NodeConnection {
     pub(super) fn open(context: &CliContext, node: &Node) -> ClientResult<Self> {
-        let mut connection = ClientConnection::open(&node_lists::address(node), &context.access)?;
+        Self::open_with(node, &context.access)
+    }
+
+    /// A link must not give up on a node before the node would give up on it.
+    fn open_link(context: &CliContext, node: &Node) -> ClientResult<Self> {
+        let mut access = context.access.clone();
+        access.timeout = access.timeout.max(Limits::default().silence);
+        Self::open_with(node, &access)
+    }
+
+    fn open_with(node: &Node, access: &ConnectOptions) -> ClientResult<Self> {
+        let mut connection = ClientConnection::open(&node_lists::address(node), access)?;
         // A server that does not know the command would execute the bytes of a message.
         let line = connection.ask("move", b"")?;
         let mut connection = Self(connection);
@@ -179,7 +191,7 @@ impl Cluster for Nodes<'_> {
     ) -> Result<Reply, Unreachable> {
         let mut link = match self.links.remove(&index) {
             Some(link) => link,
-            None => NodeConnection::open(self.context, node).map_err(unreachable)?,
+            None => NodeConnection::open_link(self.context, node).map_err(unreachable)?,
         };
         let reply = link.call(request).map_err(unreachable)?;
         self.links.insert(index, link);

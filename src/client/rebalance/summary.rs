@@ -238,8 +238,8 @@ pub(super) const fn stopped(is_published: bool) -> &'static str {
              write the keys that have moved"
         }
         false => {
-            "stopped: the node list is unchanged, and clients notice nothing. Repeat the command to start again, or \
-             abandon the change with `larder cluster clean`"
+            "stopped: the node list is unchanged. Do not change it now, which would lose the moving items. Repeat the \
+             command to start again, or abandon the change with `larder cluster clean`"
         }
     }
 }

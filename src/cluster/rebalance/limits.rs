@@ -26,6 +26,8 @@ pub struct Limits {
     pub round_trip: Duration,
     /// Memory for the changed keys of a node, in bytes.
     pub log_size: usize,
+    /// The bytes that the clients of a node may write to its shares during one round.
+    pub round_size: usize,
     /// The bytes and keys after which an exchange takes no further item, because other clients wait for it.
     pub batch_size: usize,
     pub batch_count: usize,
@@ -46,7 +48,8 @@ impl Default for Limits {
             heartbeat: Duration::from_millis(15),
             check: Duration::from_millis(50),
             round_trip: Duration::from_millis(10),
-            log_size: 4 << 20,
+            log_size: 16 << 20,
+            round_size: 512 << 10,
             batch_size: 128 << 10,
             batch_count: 1000,
             #[cfg(test)]

@@ -14,6 +14,7 @@
 //!
 //! * `plan.rs`: the two lists, and the share of each key.
 //! * `share.rs`: the states of a share on one node. Start reading there.
+//! * `quota.rs`: slows down clients that write faster than a link can forward.
 //! * `node/`: all shares of a node, and its answers to the coordinator.
 //! * `relay.rs`: what each link carries next, and when turns pass.
 //! * `coordinator/`: the steps of a command, also after an earlier one was interrupted.
@@ -31,6 +32,7 @@ mod limits;
 mod message;
 mod node;
 mod plan;
+mod quota;
 mod relay;
 mod share;
 #[cfg(test)]
@@ -43,5 +45,6 @@ pub use limits::Limits;
 pub use message::{Counts, PROTOCOL_VERSION, Refusal, Reply, Request, SavedChange, Status};
 pub use node::{Carrier, Export, Host, LinkId, Shares, Summary};
 pub use plan::{NodeIndex, Plan, Routes, Scheme, ShareId};
+pub use quota::ClientId;
 pub use relay::{Next, Relay};
 pub use share::{Access, Admission, Permit};

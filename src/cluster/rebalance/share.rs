@@ -17,6 +17,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::limits::{Limits, Safeguard};
+use super::quota::{ClientId, Quota};
 
 /// Memory that a logged key takes besides its bytes.
 const ENTRY_SIZE: usize = 48;
@@ -102,7 +103,7 @@ impl Changes {
         self.flushes.is_empty() && self.keys.is_empty()
     }
 
-    pub(super) fn add_key(&mut self, key: &[u8]) {
+    fn add_key(&mut self, key: &[u8]) {
         if !self.keys.contains(key) {
             self.keys.insert(key.into());
             self.size += ENTRY_SIZE + key.len();
@@ -132,6 +133,7 @@ pub(super) struct Share {
     /// The size at which each of the two is full.
     size_max: usize,
     waiting: Option<Waiting>,
+    pub(super) quota: Quota,
 }
 
 /// The requests that a share has been unable to serve.
@@ -143,14 +145,16 @@ struct Waiting {
 }
 
 impl Share {
-    pub(super) fn new(state: State, size_max: usize) -> Self {
+    /// The limits of a node are divided among `share_count` shares.
+    pub(super) fn new(state: State, limits: &Limits, share_count: usize) -> Self {
         Self {
             state,
             permit: Permit::default(),
             log: Changes::default(),
             deferred: Changes::default(),
-            size_max,
+            size_max: limits.log_size / share_count,
             waiting: None,
+            quota: Quota::new(limits.round_size / share_count),
         }
     }
 
@@ -158,7 +162,7 @@ impl Share {
     /// a waker cannot wait.
     pub(super) fn admit(
         &mut self,
-        (key, access): (&[u8], Access),
+        (key, access, client): (&[u8], Access, ClientId),
         (now, is_silent): (Duration, bool),
         limits: &Limits,
         waker: &dyn Fn() -> Option<Waker>,
@@ -177,13 +181,17 @@ impl Share {
         };
         if may_run {
             if !is_read && let State::Writer { owed_until } = &mut self.state {
+                if self.quota.hold(client, waker) {
+                    return Admission::Hold;
+                }
                 *owed_until = Duration::ZERO;
             }
             return Admission::Serve((!is_read).then(|| self.permit.clone()));
         }
-        // A writer that holds requests for too long loses its link, which decides about them.
-        let is_overdue =
-            self.is_overdue(now, limits) && !matches!(self.state, State::Writer { .. });
+        // Without room to remember its deletion, an overwrite waits for as long as the link lasts.
+        let has_room =
+            !matches!(self.state, State::Writer { .. }) && self.deferred.size < self.size_max;
+        let is_overdue = self.is_overdue(now, limits) && (has_room || access != Access::Overwrite);
         let waiting = self.wait(now);
         waiting.has_write |= !is_read;
         if !is_overdue && let Some(waker) = waker() {
@@ -214,9 +222,13 @@ impl Share {
 
     /// Records a write that has taken place. Returns false if its item must be deleted, because the share has closed
     /// meanwhile.
-    pub(super) fn note_write(&mut self, key: &[u8]) -> bool {
+    pub(super) fn note_write(&mut self, key: &[u8], client: ClientId, value_size: usize) -> bool {
         match self.state {
-            State::Writer { .. } | State::Passing => self.log.add_key(key),
+            State::Writer { .. } | State::Passing => {
+                let before = self.log.size;
+                self.log.add_key(key);
+                (self.quota).charge(client, self.log.size - before + value_size);
+            }
             // The request had passed the gate before the share existed.
             State::Reader { .. } => self.defer_deletion(key),
             State::Alone => {}
@@ -262,10 +274,6 @@ impl Share {
             && (self.waiting.is_some() || !self.deferred.is_empty())
     }
 
-    pub(super) fn is_log_half_full(&self) -> bool {
-        2 * self.log.size > self.size_max
-    }
-
     /// Whether the turn can leave once the log has been sent.
     pub(super) fn is_quiescent(&self, limits: &Limits) -> bool {
         self.state == State::Passing
@@ -279,7 +287,8 @@ impl Share {
         }
     }
 
-    pub(super) fn take_log(&mut self) -> Changes {
+    pub(super) fn take_log(&mut self, now: Duration) -> Changes {
+        self.quota.renew(now);
         if matches!(self.state, State::Writer { .. }) {
             self.end_wait();
         }
@@ -314,6 +323,7 @@ impl Share {
         self.state = state;
         self.log = Changes::default();
         self.deferred = Changes::default();
+        self.quota.release();
         self.end_wait();
     }
 
@@ -331,6 +341,7 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
+        self.quota.release();
         self.wake();
     }
 }

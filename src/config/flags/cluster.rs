@@ -132,7 +132,8 @@ pub(super) const ROWS: &[Setting] = &[
         help: "File that stores the node list and its version. After a restart the list is \
                available immediately, even if its source does not respond. `larder cluster join`, `leave` and \
                `replace` need it, and a node keeps the state of a rebalance beside it, in FILE.shares. Under systemd, \
-               it defaults to `cluster` in the unit's StateDirectory=, such as /var/lib/larder/cluster, except in a pair.",
+               it defaults to `cluster` in the unit's StateDirectory=, such as /var/lib/larder/cluster, or to \
+               `cluster-SOURCE` with a --cluster-source other than `none`. A pair has no default.",
         ..text!("FILE", cluster.state_file)
     },
     Setting {

@@ -61,7 +61,8 @@ impl RequestContext<'_> {
             return None;
         }
         let (shared, waker) = (self.shared(), || self.waker_if_any());
-        match (shared.rebalance.shares).admit(key, access_of(operation), shared, &waker) {
+        match (shared.rebalance.shares).admit((key, access_of(operation), self.fd), shared, &waker)
+        {
             Admission::Serve(permit) => {
                 let permit = permit.filter(|permit| !self.permits.contains(permit));
                 self.permits.extend(permit);

@@ -64,6 +64,13 @@ impl Host for Shared {
         }
     }
 
+    fn value_size(&self, key: &[u8]) -> usize {
+        let size = self
+            .store
+            .value_size(&self.store.key(key), self.clock.now());
+        size.unwrap_or(0) as usize
+    }
+
     fn has_state_file(&self) -> bool {
         self.settings.at_startup().cluster.state_file.is_some()
     }

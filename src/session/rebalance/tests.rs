@@ -1,6 +1,7 @@
 //! A share between two nodes, with real stores, sessions and messages, but no sockets. Time is simulated. The rules of
 //! the turns are tested in `cluster/rebalance`, and these tests show that every kind of request obeys them.
 
+use std::ops::RangeFrom;
 use std::time::Duration;
 
 use crate::cluster::placement::Client;
@@ -229,6 +230,57 @@ fn a_refused_logout_still_takes_effect() {
     links.carry();
     old.expect_reply("get k\r\n", "END\r\n");
     new.expect_reply("get k\r\n", "END\r\n");
+}
+
+/// Sets new keys of the largest size until the client is held, and returns how many.
+fn set_until_held(client: &mut TestClient<'_>, numbers: &mut RangeFrom<u32>, value: &str) -> usize {
+    let set = |number| format!("set {number:0250} 0 0 {}\r\n{value}\r\n", value.len());
+    let replies = numbers.take(100_000).map(|it| client.request(&set(it)));
+    replies.take_while(|reply| !reply.is_empty()).count()
+}
+
+#[test]
+fn a_bulk_writer_waits_for_the_link_and_delays_nobody_else() {
+    let servers = servers();
+    let mut links = Links::open(&servers);
+    let [mut bulk, mut other] = [1, 2].map(|id| servers[SOURCE].client(id));
+    let (mut numbers, value) = (0.., "v".repeat(100_000));
+    assert_eq!(set_until_held(&mut bulk, &mut numbers, &value), 6);
+    other.expect_reply("set k 0 0 1\r\n1\r\n", "STORED\r\n");
+    links.carry();
+    bulk.expect_reply("", "STORED\r\n");
+    // It also gets on while the command is stalled.
+    set_until_held(&mut bulk, &mut numbers, &value);
+    links.wait(Limits::default().lag);
+    bulk.expect_reply("", "STORED\r\n");
+}
+
+#[test]
+fn a_flood_of_sets_during_a_stall_costs_no_other_item() {
+    for node in [SOURCE, TARGET] {
+        let servers = servers();
+        servers[SOURCE].client(1).request("set k 0 0 1\r\n1\r\n");
+        let mut links = Links::open(&servers);
+        for server in &servers {
+            server.shared.endpoint.publish(&plan().new).unwrap();
+        }
+        let (mut flood, mut numbers) = (servers[node].client(1), 0..);
+        loop {
+            set_until_held(&mut flood, &mut numbers, "");
+            links.wait(Limits::default().lag);
+            if flood.request("").is_empty() {
+                links.wait(Limits::default().hold);
+                if flood.request("").is_empty() {
+                    break;
+                }
+            }
+            assert!(numbers.start < 100_000, "the flood is not held");
+        }
+        (0..10).for_each(|_| links.carry());
+        for server in &servers {
+            (server.client(2)).expect_reply("mg k v\r\n", "VA 1\r\n1\r\n");
+        }
+    }
 }
 
 #[test]

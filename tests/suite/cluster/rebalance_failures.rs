@@ -165,6 +165,23 @@ fn hand_over_after_the_publication(signal: Signal) {
 }
 
 #[test]
+fn a_node_that_hangs_for_longer_than_the_timeout_of_the_command_loses_no_item() {
+    larder_test_support::long_running!();
+    let servers = cluster(1);
+    let (old, new) = (&servers[0], Server::start_node(&[]));
+    let keys: Vec<_> = (0..100).map(|number| format!("key:{number}")).collect();
+    ListClient::new(&[old]).set_all(&keys, "kept");
+    let options = ["--placement=ketama", "--refresh=2", "--timeout=1"];
+    let mut change = RunningChange::start(old, &[&["join", &node(&new)], &options[..]].concat());
+    change.await_publication();
+    old.pause();
+    std::thread::sleep(std::time::Duration::from_millis(1500));
+    old.signal(Signal::CONT);
+    let result = change.succeed();
+    ListClient::new(&[old, &new]).expect(&keys, "kept", &result);
+}
+
+#[test]
 fn sigint_after_the_publication_loses_no_item() {
     larder_test_support::long_running!();
     hand_over_after_the_publication(Signal::INT);

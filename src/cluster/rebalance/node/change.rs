@@ -11,6 +11,7 @@ use crate::own_keys::is_own_key;
 use crate::rebalance::limits::{Limits, Safeguard};
 use crate::rebalance::message::{ChangeStatus, Ending, SavedChange, Unlink};
 use crate::rebalance::plan::{Listed, NodeIndex, Plan, Routes, ShareId, Side};
+use crate::rebalance::quota::ClientId;
 use crate::rebalance::share::{Access, Admission, Changes, Share, State};
 
 /// Keeps sums of times from overflowing.
@@ -105,8 +106,9 @@ impl Change {
         opened_version: u32,
         shares: &[ShareId],
         now: Duration,
+        limits: &Limits,
     ) -> Self {
-        let closed = |id: &ShareId| (*id, Share::new(State::Closed { since: now }, 0));
+        let closed = |id: &ShareId| (*id, Share::new(State::Closed { since: now }, limits, 1));
         Self {
             view: Arc::new(view),
             opened_version,
@@ -132,7 +134,7 @@ impl Change {
         let own = view.own;
         let is_own = |id: &ShareId| id.source == own || id.target == own;
         let ids: Vec<_> = view.routes.shares().filter(is_own).collect();
-        let mut change = Self::closed(view, opened_version, &[], link.heard_at);
+        let mut change = Self::closed(view, opened_version, &[], link.heard_at, limits);
         change.link = Some(link);
         for &id in &ids {
             let earlier = earlier.and_then(|it| it.shares.get(&id));
@@ -144,8 +146,8 @@ impl Change {
                 }
             };
             // With consistent hashing, about one in as many shares as the node has is not empty.
-            let size_max = limits.log_size / ids.len().min(16);
-            change.shares.insert(id, Share::new(state, size_max));
+            let share = Share::new(state, limits, ids.len().min(16));
+            change.shares.insert(id, share);
         }
         change
     }
@@ -200,7 +202,7 @@ impl Change {
 
     pub(super) fn admit(
         &mut self,
-        (key, access): (&[u8], Access),
+        (key, access, client): (&[u8], Access, ClientId),
         id: Option<ShareId>,
         now: Duration,
         limits: &Limits,
@@ -217,7 +219,7 @@ impl Change {
         }
         let is_silent = self.link.is_some_and(|link| link.is_silent(now, limits));
         if let Some(share) = id.and_then(|id| self.shares.get_mut(&id)) {
-            return share.admit((key, access), (now, is_silent), limits, waker);
+            return share.admit((key, access, client), (now, is_silent), limits, waker);
         }
         if access != Access::Read
             && self.is_failover(key)
@@ -261,8 +263,14 @@ impl Change {
                 self.publish(now);
             }
         }
+        for share in self.shares.values_mut() {
+            share.quota.renew_after(limits.lag, now);
+        }
+        // Until the list is published, a source loses nothing by going on alone.
         let is_stuck = |share: &Share| {
-            matches!(share.state, State::Writer { .. }) && share.is_overdue(now, limits)
+            !self.is_published()
+                && matches!(share.state, State::Writer { .. })
+                && share.is_overdue(now, limits)
         };
         if self.link.is_some_and(|link| {
             link.is_silent(now, limits)

@@ -259,7 +259,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
             if outgoing.round.is_none() && outgoing.unfinished.is_none() && share.state.has_turn() {
                 outgoing.round = Some(Round {
                     is_last: share.is_quiescent(&self.limits),
-                    changes: share.take_log(),
+                    changes: share.take_log(host.now()),
                     stamp: take.stamp,
                 });
             }
@@ -279,7 +279,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
                     let now = host.now();
                     share.extend_lease(now + self.limits.lag, now);
                 }
-                taken.has_more = share.state == State::Passing || share.is_log_half_full();
+                taken.has_more = share.state == State::Passing || share.quota.was_busy;
             })?;
         }
         Some(taken)

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use super::limits::{Limits, Safeguard};
 use super::message::{Ending, NODE_COUNT_MAX, Refusal, Reply, Request, SavedChange, Status};
 use super::plan::{Listed, NodeIndex, Plan, ShareId};
+use super::quota::ClientId;
 use super::share::{Access, Admission};
 use crate::own_keys::{NODE_CHANGE, is_own_key};
 use crate::replication::{Cause, Items};
@@ -37,6 +38,8 @@ pub trait Host: Items {
     fn served_list(&self) -> Option<NodeList>;
     /// Serves a list, unless the node takes its list from elsewhere.
     fn serve_list(&self, list: &NodeList);
+    /// Zero without an item.
+    fn value_size(&self, key: &[u8]) -> usize;
     fn has_state_file(&self) -> bool;
     /// The clock of expiry times.
     fn expiry_clock(&self) -> Duration;
@@ -121,13 +124,12 @@ impl<C: Clone + Default + Eq> Shares<C> {
     /// Decides whether a client's request may run. `waker` returns `None` if the request cannot wait.
     pub fn admit(
         &self,
-        key: &[u8],
-        access: Access,
+        (key, access, client): (&[u8], Access, ClientId),
         host: &impl Host<Cursor = C>,
         waker: &dyn Fn() -> Option<Waker>,
     ) -> Admission {
         let admit = |change: &mut Change, id| {
-            change.admit((key, access), id, host.now(), &self.limits, waker)
+            change.admit((key, access, client), id, host.now(), &self.limits, waker)
         };
         let is_write = access != Access::Read;
         let admission = self.with_share(key, is_write, admit);
@@ -135,10 +137,10 @@ impl<C: Clone + Default + Eq> Shares<C> {
     }
 
     /// Must be called after a client has changed an item, or has found none to change.
-    pub fn note_write(&self, key: &[u8], host: &impl Host<Cursor = C>) {
+    pub fn note_write(&self, key: &[u8], client: ClientId, host: &impl Host<Cursor = C>) {
         self.with_share(key, false, |change, id| {
             let share = id.and_then(|id| change.shares.get_mut(&id));
-            if share.is_some_and(|share| !share.note_write(key)) {
+            if share.is_some_and(|share| !share.note_write(key, client, host.value_size(key))) {
                 host.delete(key);
             }
         });
@@ -364,7 +366,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
                 let view = View::new(plan, own);
                 // Only the shares of a source close. As a target, the node may have received its keys already.
                 let shares: Vec<_> = view.routes.shares_from(own).collect();
-                let mut closed = Change::closed(view, opened_version, &shares, now);
+                let mut closed = Change::closed(view, opened_version, &shares, now, &self.limits);
                 closed.publish(now);
                 self.install(&mut change, closed, host)
                     .drop_shares(shares, host);
@@ -489,7 +491,8 @@ impl<C: Clone + Default + Eq> Shares<C> {
         }
         let now = host.now();
         let view = View::new(saved.plan, saved.own);
-        let mut change = Change::closed(view, saved.opened_version, &saved.shares, now);
+        let mut change =
+            Change::closed(view, saved.opened_version, &saved.shares, now, &self.limits);
         change.has_restarted = true;
         if saved.is_published {
             change.publish(now);

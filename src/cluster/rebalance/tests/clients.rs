@@ -170,7 +170,7 @@ impl World {
             Task::Send(key, operation) => self.send(client, key, operation),
             Task::Run(key, operation, (node, start_count), _permit) => {
                 if self.is_running(node) && self.machines[node].start_count == start_count {
-                    self.execute(node, key, operation);
+                    self.execute(client, node, key, operation);
                 }
                 Task::Idle
             }
@@ -193,7 +193,7 @@ impl World {
         let admission = match node.is_gated.get() {
             true => node
                 .shares
-                .admit(KEYS[key], operation.access(), node, &waker),
+                .admit((KEYS[key], operation.access(), client as u64), node, &waker),
             false => Admission::Serve(None),
         };
         match admission {
@@ -205,7 +205,7 @@ impl World {
                     permit,
                 );
             }
-            Admission::Serve(_permit) => self.execute(index, key, operation),
+            Admission::Serve(_permit) => self.execute(client, index, key, operation),
             Admission::Hold => return Task::Send(key, operation),
             Admission::Refuse if !self.may_fail => {
                 self.fail(format!("node {index} refuses {operation:?} of {key}"))
@@ -226,7 +226,13 @@ impl World {
         Task::Idle
     }
 
-    pub(super) fn execute(&mut self, index: usize, key: usize, operation: Operation) {
+    pub(super) fn execute(
+        &mut self,
+        client: usize,
+        index: usize,
+        key: usize,
+        operation: Operation,
+    ) {
         let (now, node) = (self.now, &self.nodes[index]);
         let item = node.get(key);
         let found = item.map(|item| item.value);
@@ -266,7 +272,7 @@ impl World {
                 None => put().0,
             }
             if node.is_gated.get() {
-                node.shares.note_write(KEYS[key], node);
+                node.shares.note_write(KEYS[key], client as u64, node);
             }
         }
         if !matches!(operation, Operation::Set(..) | Operation::Delete) {

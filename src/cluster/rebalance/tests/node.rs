@@ -181,6 +181,10 @@ impl Host for SimulatedNode {
         self.list.replace(list.clone());
     }
 
+    fn value_size(&self, key: &[u8]) -> usize {
+        self.get(key_index(key)).map_or(0, |_| 8)
+    }
+
     fn has_state_file(&self) -> bool {
         true
     }

@@ -49,7 +49,7 @@ impl World {
                 self.nodes[other].put(key, Some((7, None)), Mark::None);
             }
             if !self.one_in(4) {
-                self.execute(owner, key, Operation::Set(1000 + key as u64, None));
+                self.execute(0, owner, key, Operation::Set(1000 + key as u64, None));
             }
         }
         self.pass(ticks(3));
@@ -278,7 +278,7 @@ impl World {
     fn read_all(&mut self) {
         for key in 0..KEY_COUNT {
             if let Some(node) = self.node_for(0, key) {
-                self.execute(node, key, Operation::Get);
+                self.execute(0, node, key, Operation::Get);
             }
         }
     }

@@ -49,6 +49,7 @@ pub(super) const LIMITS: Limits = Limits {
     check: ticks(5),
     round_trip: ticks(1),
     log_size: 4000,
+    round_size: 400,
     batch_size: 200,
     batch_count: 4,
     omitted: None,
