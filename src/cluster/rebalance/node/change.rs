@@ -94,6 +94,8 @@ pub(super) struct Change {
     /// A share that the node has got for good is removed.
     pub(super) shares: BTreeMap<ShareId, Share>,
     pub(super) has_paused_replication: bool,
+    /// Replicas have been dropped, and replication will only replace them if it has noticed the rebalance.
+    pub(super) must_pause: bool,
     /// The node has started during this pause of replication.
     pub(super) has_restarted: bool,
     /// The change only remains until replication has resumed.
@@ -118,6 +120,7 @@ impl Change {
             link: None,
             shares: shares.iter().map(closed).collect(),
             has_paused_replication: true,
+            must_pause: false,
             has_restarted: false,
             has_ended: false,
         }
@@ -136,6 +139,7 @@ impl Change {
         let ids: Vec<_> = view.routes.shares().filter(is_own).collect();
         let mut change = Self::closed(view, opened_version, &[], link.heard_at, limits);
         change.link = Some(link);
+        change.must_pause = true;
         for &id in &ids {
             let earlier = earlier.and_then(|it| it.shares.get(&id));
             let state = if id.source == own && earlier.is_none_or(|it| !it.state.is_closed()) {

@@ -449,13 +449,14 @@ impl<C: Clone + Default + Eq> Shares<C> {
             return;
         }
         let served = host.served_list();
-        let is_paused = host.is_replication_paused() == Some(true);
+        let is_paused = host.is_replication_paused();
         let mut slot = self.change.lock();
         let Some(change) = slot.as_mut() else { return };
         change.follow(served.as_ref(), host, &self.limits);
-        let is_unsettled = change.is_unsettled(host.now(), &self.limits);
+        change.must_pause &= is_paused == Some(false);
+        let is_unsettled = change.must_pause || change.is_unsettled(host.now(), &self.limits);
         self.is_unsettled.store(is_unsettled, Ordering::SeqCst);
-        change.has_paused_replication = is_unsettled || is_paused;
+        change.has_paused_replication = is_unsettled || is_paused == Some(true);
         change.has_restarted &= change.has_paused_replication;
         if !change.link.is_some_and(|link| link.is_started) {
             transitions.transfer = None;
