@@ -107,23 +107,18 @@ impl<C: Cluster> Coordinator<'_, C> {
         let plan = &routes.plan;
         let announces = !self.has_relay || !self.limits.test_omits(Safeguard::SourcesHearFirst);
         let ask = |(own, node)| {
-            if !(routes.is_in_old_list(own) && announces) {
-                let status = self.ask(node, &Request::Status)?;
-                // A new node that has already ended the change must pause replication with the others.
-                if self.has_relay || status.change.is_some() || listed(plan, &status) != Listed::New
-                {
-                    return Ok(status);
-                }
-            }
             let (plan, needs_link) = (plan.clone(), false);
-            self.ask(
-                node,
-                &Request::Announce {
-                    plan,
-                    own,
-                    needs_link,
-                },
-            )
+            match routes.is_in_old_list(own) && announces {
+                true => self.ask(
+                    node,
+                    &Request::Announce {
+                        plan,
+                        own,
+                        needs_link,
+                    },
+                ),
+                false => self.ask(node, &Request::Status),
+            }
         };
         let statuses: Vec<_> = routes.nodes.iter().enumerate().map(ask).collect();
         let change = |index: NodeIndex| {
