@@ -76,7 +76,7 @@ pub enum Refusal {
     OtherRebalance,
     #[error("it is the same server as another node: change its entry with --no-move")]
     SameServer,
-    #[error("it serves another node list")]
+    #[error("it serves another node list than the other nodes: give it theirs, even if it is new")]
     OtherList,
     #[error("it has lost contact with this command")]
     LinkLost,

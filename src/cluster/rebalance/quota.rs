@@ -1,8 +1,8 @@
 //! Slows down the clients that write to a share faster than its link can forward.
 //!
-//! Readers and turns wait for a whole round, so rounds must stay short. Once a round has its bytes, each client gets one
-//! more write, and then waits for the next round. A bulk writer therefore cannot starve the others. The quota is also
-//! renewed by the clock, so it never makes a request fail.
+//! Readers and turns wait for a whole round, so rounds must stay short. Once a round has its bytes, clients wait for the
+//! next one. A client whose last write was small gets one more, so that bulk writers cannot starve it. While the link is
+//! stalled, the clock renews the quota.
 
 use std::collections::BTreeSet;
 use std::task::Waker;
@@ -11,13 +11,19 @@ use std::time::Duration;
 /// Tells the open connections of a node apart.
 pub type ClientId = u64;
 
+/// A write is small if this many fit in a round.
+const SMALL_WRITE_COUNT: usize = 128;
+
 #[derive(Debug, Default)]
 pub(super) struct Quota {
     size_max: usize,
     size: usize,
     /// The last round has used much of its quota, so the next one should not wait for a poll.
     pub(super) was_busy: bool,
-    renewed_at: Duration,
+    /// The last renewal, or the last progress of the link.
+    pub(super) advanced_at: Duration,
+    /// The clients whose last write was not small.
+    heavy: BTreeSet<ClientId>,
     /// The clients that have written beyond `size_max`.
     spent: BTreeSet<ClientId>,
     wakers: Vec<Waker>,
@@ -32,26 +38,37 @@ impl Quota {
     }
 
     pub(super) fn charge(&mut self, client: ClientId, size: usize) {
+        // A part of an upload costs nothing, and says nothing about its client.
+        if size == 0 {
+            return;
+        }
         self.size = self.size.saturating_add(size);
-        if size > 0 && self.size > self.size_max {
+        if self.size > self.size_max {
             self.spent.insert(client);
+        }
+        if size > self.size_max / SMALL_WRITE_COUNT {
+            self.heavy.insert(client);
+        } else {
+            self.heavy.remove(&client);
         }
     }
 
     /// Whether the client must wait. One without a waker never does.
     pub(super) fn hold(&mut self, client: ClientId, waker: &dyn Fn() -> Option<Waker>) -> bool {
-        let waker = self.spent.contains(&client).then(waker).flatten();
+        let must_wait = self.size > self.size_max
+            && (self.spent.contains(&client) || self.heavy.contains(&client));
+        let waker = must_wait.then(waker).flatten();
         waker.map(|waker| self.wakers.push(waker)).is_some()
     }
 
     pub(super) fn renew(&mut self, now: Duration) {
         self.was_busy = 4 * std::mem::take(&mut self.size) > self.size_max;
-        self.renewed_at = now;
+        self.advanced_at = now;
         self.release();
     }
 
     pub(super) fn renew_after(&mut self, time: Duration, now: Duration) {
-        if now >= self.renewed_at + time {
+        if now >= self.advanced_at + time {
             self.renew(now);
         }
     }

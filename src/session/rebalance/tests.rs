@@ -256,6 +256,21 @@ fn a_bulk_writer_waits_for_the_link_and_delays_nobody_else() {
 }
 
 #[test]
+fn many_bulk_writers_share_one_quota() {
+    let servers = servers();
+    let mut links = Links::open(&servers);
+    let mut clients: Vec<_> = (1..=20).map(|id| servers[SOURCE].client(id)).collect();
+    let value = "v".repeat(100_000);
+    let set = |(number, client): (usize, &mut TestClient<'_>)| {
+        client.request(&format!("set {number} 0 0 {}\r\n{value}\r\n", value.len()))
+    };
+    assert!((clients.iter_mut().enumerate().map(set)).all(|it| it == "STORED\r\n"));
+    links.carry();
+    let replies = clients.iter_mut().enumerate().map(set);
+    assert_eq!(replies.filter(|reply| !reply.is_empty()).count(), 6);
+}
+
+#[test]
 fn a_flood_of_sets_during_a_stall_costs_no_other_item() {
     for node in [SOURCE, TARGET] {
         let servers = servers();

@@ -253,6 +253,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         host: &impl Host,
     ) -> Option<Taken> {
         self.visit(take.share, |share| {
+            share.quota.advanced_at = host.now();
             if take.passes {
                 share.begin_passing(host.now());
             }
