@@ -1,8 +1,8 @@
 //! Slows down the clients that write to a share faster than its link can forward.
 //!
-//! Readers and turns wait for a whole round, so rounds must stay short. Once a round has its bytes, clients wait for the
-//! next one. A client whose last write was small gets one more, so that bulk writers cannot starve it. While the link is
-//! stalled, the clock renews the quota.
+//! Readers and turns wait for a whole round, so rounds must stay short. Once a round has its bytes, clients wait for
+//! the next one. A client whose last write was small gets one more, so that bulk writers cannot starve it. While the
+//! link is stalled, the clock renews the quota.
 
 use std::collections::BTreeSet;
 use std::task::Waker;
