@@ -22,8 +22,8 @@ pub(super) struct Quota {
     pub(super) was_busy: bool,
     /// The last renewal, or the last progress of the link.
     pub(super) advanced_at: Duration,
-    /// The clients whose last write was not small.
-    heavy: BTreeSet<ClientId>,
+    /// The clients whose last write was small.
+    light: BTreeSet<ClientId>,
     /// The clients that have written beyond `size_max`.
     spent: BTreeSet<ClientId>,
     wakers: Vec<Waker>,
@@ -47,16 +47,16 @@ impl Quota {
             self.spent.insert(client);
         }
         if size > self.size_max / SMALL_WRITE_COUNT {
-            self.heavy.insert(client);
+            self.light.remove(&client);
         } else {
-            self.heavy.remove(&client);
+            self.light.insert(client);
         }
     }
 
     /// Whether the client must wait. One without a waker never does.
     pub(super) fn hold(&mut self, client: ClientId, waker: &dyn Fn() -> Option<Waker>) -> bool {
         let must_wait = self.size > self.size_max
-            && (self.spent.contains(&client) || self.heavy.contains(&client));
+            && (self.spent.contains(&client) || !self.light.contains(&client));
         let waker = must_wait.then(waker).flatten();
         waker.map(|waker| self.wakers.push(waker)).is_some()
     }

@@ -245,6 +245,7 @@ fn a_bulk_writer_waits_for_the_link_and_delays_nobody_else() {
     let mut links = Links::open(&servers);
     let [mut bulk, mut other] = [1, 2].map(|id| servers[SOURCE].client(id));
     let (mut numbers, value) = (0.., "v".repeat(100_000));
+    other.expect_reply("set k 0 0 1\r\n0\r\n", "STORED\r\n");
     assert_eq!(set_until_held(&mut bulk, &mut numbers, &value), 6);
     other.expect_reply("set k 0 0 1\r\n1\r\n", "STORED\r\n");
     links.carry();
@@ -258,14 +259,12 @@ fn a_bulk_writer_waits_for_the_link_and_delays_nobody_else() {
 #[test]
 fn many_bulk_writers_share_one_quota() {
     let servers = servers();
-    let mut links = Links::open(&servers);
+    let _links = Links::open(&servers);
     let mut clients: Vec<_> = (1..=20).map(|id| servers[SOURCE].client(id)).collect();
     let value = "v".repeat(100_000);
     let set = |(number, client): (usize, &mut TestClient<'_>)| {
         client.request(&format!("set {number} 0 0 {}\r\n{value}\r\n", value.len()))
     };
-    assert!((clients.iter_mut().enumerate().map(set)).all(|it| it == "STORED\r\n"));
-    links.carry();
     let replies = clients.iter_mut().enumerate().map(set);
     assert_eq!(replies.filter(|reply| !reply.is_empty()).count(), 6);
 }

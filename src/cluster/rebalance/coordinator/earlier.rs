@@ -172,6 +172,14 @@ impl<C: Cluster> Coordinator<'_, C> {
             ListOrigin::Etcd => {
                 let stored = self.cluster.store_list(&list);
                 stored.map_err(|cause| Failure::Unreachable(list.nodes()[0].clone(), cause))?;
+                // The next change must begin with this version, or etcd would never take its list.
+                let until = self.cluster.now() + self.limits.silence;
+                let has_list = |status: &Status| {
+                    (status.list.as_ref()).is_some_and(|it| it.version() >= list.version())
+                };
+                for (node, _) in statuses.iter().filter(|it| list.nodes().contains(&it.0)) {
+                    self.await_status(node, until, has_list)?;
+                }
             }
             ListOrigin::Declared => {}
         }

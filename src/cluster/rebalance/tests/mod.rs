@@ -81,9 +81,9 @@ fn each_safeguard_prevents_a_wrong_reply() {
         (Safeguard::SourcesHearFirst, Fault::Kill, 1717),
         (Safeguard::WaitsForClients, Fault::LateClient, 0),
         (Safeguard::AbandonWaits, Fault::Kill, 160),
-        (Safeguard::RepeatKeepsShares, Fault::Interrupt, 7651),
+        (Safeguard::RepeatKeepsShares, Fault::Interrupt, 2620),
     ] {
-        let failure = find_failure(seed..seed + 200_000, &[fault], Some(safeguard));
+        let failure = find_failure(seed..seed + 50_000, &[fault], Some(safeguard));
         println!("without {safeguard:?}: {}", failure.expect("a wrong reply"));
     }
 }

@@ -120,6 +120,10 @@ impl World {
             // A list that arrives after the command has stopped takes the keys without their items.
             self.may_lose |=
                 self.printed.is_some() || self.source.version() > self.served_list().version();
+            // The operator also interrupts the repeat, while the list is on its way.
+            if self.fault == Fault::Interrupt && attempt == 0 && self.printed.is_some() {
+                self.countdown = Some(self.below(30));
+            }
             let pause = if self.one_in(2) { 10 } else { 150 };
             let until = self.later(0, pause);
             self.pass(until - self.now);
