@@ -11,9 +11,7 @@ pub(super) struct StoredList;
 
 impl NodeSource for StoredList {
     fn poll(&mut self, list: &mut ServedList, shared: &Shared) -> Duration {
-        // The initial list would keep a later `--cluster-file` from using version 1.
-        let stored =
-            (shared.endpoint.view().node_list().cloned()).filter(|list| list.version() > 1);
+        let stored = shared.endpoint.view().node_list().cloned();
         if stored.is_some() && stored != list.last {
             list.last = stored;
             list.save();

@@ -195,6 +195,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
             // A list that the operator has been given may still arrive, and must then close the sources.
             let may_arrive = is_declared || self.follows_attempt || self.is_published;
             self.finish_relay(
+                &routes,
                 Side::Source,
                 if may_arrive {
                     Unlink::Cut
@@ -386,14 +387,19 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
     }
 
     /// Passes all turns to one side, and closes the links. Returns the counts, and whether a link was lost.
-    fn finish_relay(&mut self, side: Side, unlink: Unlink) -> (Counts, bool) {
-        if !std::mem::take(&mut self.has_relay) {
+    fn finish_relay(&mut self, routes: &Routes, side: Side, unlink: Unlink) -> (Counts, bool) {
+        if !self.has_relay {
             return (Counts::default(), false);
         }
         self.cluster.with_relay(|relay| relay.finish(side, unlink));
         while !self.cluster.with_relay(|relay| relay.is_finished()) {
             self.cluster.sleep(self.limits.idle_poll);
         }
+        // Before the publication, a lost link is the error of the command.
+        if side == Side::Target {
+            self.report_lost_links(routes);
+        }
+        self.has_relay = false;
         let result = (self.cluster).with_relay(|relay| (relay.counts(), !relay.lost().is_empty()));
         self.cluster.close_links();
         result

@@ -28,7 +28,7 @@ impl<C: Cluster> Coordinator<'_, C> {
     pub(super) fn finish(&mut self, routes: &Routes, wanted: &[Node]) -> Result<Outcome, Failure> {
         self.is_published = true;
         let mut result = self.await_clients(routes, wanted);
-        let (counts, has_lost_link) = self.finish_relay(Side::Target, Unlink::Keep);
+        let (counts, has_lost_link) = self.finish_relay(routes, Side::Target, Unlink::Keep);
         // After an early end, the sources stay closed, because some clients may still have the old list.
         if result.is_ok() {
             for (index, node) in routes.nodes.iter().enumerate() {
@@ -91,7 +91,7 @@ impl<C: Cluster> Coordinator<'_, C> {
         }
     }
 
-    fn report_lost_links(&mut self, routes: &Routes) {
+    pub(super) fn report_lost_links(&mut self, routes: &Routes) {
         if self.has_relay {
             let lost = (self.cluster).with_relay(|relay| relay.lost()[self.lost_count..].to_vec());
             self.lost_count += lost.len();
