@@ -28,7 +28,7 @@ pub enum Access {
     Read,
     /// The result depends on the old item, which may survive.
     Update,
-    /// The client wants the old value gone.
+    /// The request replaces or deletes the value.
     Overwrite,
 }
 

@@ -265,7 +265,7 @@ impl<'c, C: Cluster> Coordinator<'c, C> {
         for (index, node) in running() {
             epochs.push(self.find_epoch(index, node)?);
         }
-        // A node that has just returned would stop waiting for these writes, and serve its old values.
+        // A node that has just returned would stop waiting for these writes, and serve stale values.
         let owes_nothing = |status: &Status| !running().any(|(_, it)| status.owed.contains(it));
         let until = self.cluster.now() + self.limits.silence / 2;
         for (_, node) in running().filter(|_| !routes.plan.scheme.replicated.is_empty()) {
