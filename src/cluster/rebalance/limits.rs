@@ -99,6 +99,8 @@ pub(super) enum Safeguard {
     StartDropsReplicas,
     /// While replication is paused, a node takes no write in place of another.
     NoFailoverWrites,
+    /// After an interruption, only the failover node of the old list does.
+    OneFailoverNode,
     /// The sources know of the list before it is published.
     SourcesHearFirst,
     /// The shares end only when no client uses the old list.

@@ -231,7 +231,21 @@ impl Change {
         {
             return Admission::Refuse;
         }
+        // The new list may still arrive, and its clients fail over to another node than those of the old list.
+        if access != Access::Read
+            && !self.is_published()
+            && self.is_replicated(key)
+            && self.view.routes.is_orphaned(key, self.view.own)
+            && !limits.test_omits(Safeguard::OneFailoverNode)
+        {
+            return Admission::Refuse;
+        }
         Admission::Serve(None)
+    }
+
+    /// Whether the key is replicated under a list of this change.
+    fn is_replicated(&self, key: &[u8]) -> bool {
+        self.listed != Listed::Other && self.view.routes.is_replicated(key) && !is_own_key(key)
     }
 
     /// Whether a client uses this node in place of another, which paused replication would never tell about it.
@@ -241,11 +255,7 @@ impl Change {
             true => Some(routes.target(key)),
             false => routes.source(key, *own),
         };
-        self.has_paused_replication
-            && self.listed != Listed::Other
-            && routes.is_replicated(key)
-            && !is_own_key(key)
-            && home() != Some(*own)
+        self.has_paused_replication && self.is_replicated(key) && home() != Some(*own)
     }
 
     pub(super) fn follow(&mut self, served: Option<&NodeList>, host: &impl Host, limits: &Limits) {

@@ -61,7 +61,7 @@ fn no_history_has_a_wrong_reply() {
     assert_eq!(find_failure(0..count, Fault::ALL, None), None);
 }
 
-/// Some safeguards are needed in one of 20,000 histories, so each search begins at the seed that it last printed.
+/// Some safeguards are needed in one of a million histories, so each search begins at the seed that it last printed.
 #[test]
 fn each_safeguard_prevents_a_wrong_reply() {
     for (safeguard, fault, seed) in [
@@ -78,6 +78,7 @@ fn each_safeguard_prevents_a_wrong_reply() {
         (Safeguard::RestartRefusesWrites, Fault::Restart, 8585),
         (Safeguard::StartDropsReplicas, Fault::Restart, 10_023),
         (Safeguard::NoFailoverWrites, Fault::Restart, 11_337),
+        (Safeguard::OneFailoverNode, Fault::Restart, 922_439),
         (Safeguard::SourcesHearFirst, Fault::Kill, 1717),
         (Safeguard::WaitsForClients, Fault::LateClient, 0),
         (Safeguard::AbandonWaits, Fault::Kill, 160),
