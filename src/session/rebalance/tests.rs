@@ -310,6 +310,17 @@ fn a_lost_link_closes_the_target_and_leaves_the_source_alone() {
     old.expect_reply("incr k 1\r\n", "2\r\n");
 }
 
+/// Otherwise a busy node reads a change more slowly than its clients write, and requests time out waiting for a turn.
+#[test]
+fn a_large_message_is_received_like_a_large_value() {
+    let servers = servers();
+    let mut client = servers[SOURCE].client(1);
+    assert_eq!(client.request("move 500000\r\nzz"), "");
+    assert_eq!(client.session.missing_value_size(), 499_998);
+    let reply = client.request(&format!("{}\r\nmn\r\n", "z".repeat(499_998)));
+    assert_eq!(reply, "CLIENT_ERROR bad data chunk\r\nMN\r\n");
+}
+
 #[test]
 fn an_invalid_message_gets_an_error_and_changes_nothing() {
     let servers = servers();

@@ -1,5 +1,6 @@
 //! Receives the message in the data block of a `replicate` or `move` command.
 
+use std::io::IoSliceMut;
 use std::sync::Arc;
 
 use postcard::ser_flavors::Size;
@@ -8,21 +9,35 @@ use serde::Serialize;
 use crate::protocol::ProtocolError;
 use crate::protocol::binary::Status;
 use crate::protocol::request::{CommandName, OtherRequest};
+use crate::protocol::tokens::CRLF;
 use crate::session::conn_state::ConnState;
 use crate::session::request_context::RequestContext;
 use crate::session::value::data_block::is_block_buffered;
-use crate::session::{LongCommand, Session, SessionState, SessionStep};
+use crate::session::{Context, LongCommand, Session, SessionState, SessionStep};
 
 /// Answers a message with its line end, or the empty block of a bare command.
 type Answer = fn(&mut Session, &mut RequestContext<'_>, &[u8]);
 
-/// A message that is too large for a worker's read buffer.
+/// A message that is too large for a worker's read buffer. It is received like a large value: with one buffer for each
+/// event loop iteration, it would take several times as long as the writes that it carries.
 #[derive(Debug)]
 struct MessageUpload {
     block_size: usize,
     bytes: Vec<u8>,
     answer: Answer,
+    command: CommandName,
     _counted: Arc<()>,
+}
+
+impl MessageUpload {
+    fn note_progress(&self, context: &Context<'_>) {
+        if self.command == CommandName::Replicate
+            && let Some(replication) = context.shared.replication()
+        {
+            let now = context.shared.clock.uptime();
+            replication.engine.note_transfer(now);
+        }
+    }
 }
 
 impl LongCommand for MessageUpload {
@@ -35,13 +50,7 @@ impl LongCommand for MessageUpload {
         let received = input.len().min(self.block_size - self.bytes.len());
         self.bytes.extend_from_slice(&input[..received]);
         if self.bytes.len() < self.block_size {
-            if session.last_command == CommandName::Replicate
-                && let Some(replication) = ctx.shared().replication()
-            {
-                replication
-                    .engine
-                    .note_transfer(ctx.shared().clock.uptime());
-            }
+            self.note_progress(ctx.context);
             session.state = SessionState::Long(self);
             return SessionStep::read(received, 1);
         }
@@ -51,6 +60,28 @@ impl LongCommand for MessageUpload {
 
     fn conn_state(&self) -> ConnState {
         ConnState::Nread
+    }
+
+    fn missing_value_size(&self) -> usize {
+        (self.block_size - self.bytes.len()).saturating_sub(CRLF.len())
+    }
+
+    fn receive_value(
+        &mut self,
+        context: &Context<'_>,
+        waiting: usize,
+        scratch: &mut [u8],
+        receive: &mut dyn FnMut(&mut [IoSliceMut<'_>]) -> usize,
+    ) -> Option<usize> {
+        let (start, room) = (self.bytes.len(), waiting.min(self.missing_value_size()));
+        self.bytes.resize(start + room, 0);
+        let parts = [&mut self.bytes[start..], scratch];
+        let received = receive(&mut parts.map(IoSliceMut::new));
+        self.bytes.truncate(start + received.min(room));
+        if received > 0 {
+            self.note_progress(context);
+        }
+        Some(received.saturating_sub(room))
     }
 }
 
@@ -77,6 +108,7 @@ impl Session {
                 block_size,
                 bytes: Vec::new(),
                 answer,
+                command: self.last_command,
                 _counted: Arc::clone(uploads),
             });
             SessionStep::go(head_size)
