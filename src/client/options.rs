@@ -50,7 +50,7 @@ pub(super) struct GlobalOptions {
     #[arg(long, global = true)]
     cluster: bool,
     /// With several servers, use the hashing scheme of this client library, such as ketama-weighted. `larder cluster
-    /// owner --help` lists them
+    /// owner --help` lists them. With --cluster, a key's replication rule or the last rebalance supplies the default
     #[arg(long, global = true, value_name = "CLIENT", value_parser = cluster::parse_client)]
     placement: Vec<Client>,
     /// Key prefix that the clients add themselves and do not hash, such as PHP's OPT_PREFIX_KEY or pymemcache's

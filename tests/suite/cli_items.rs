@@ -242,7 +242,7 @@ fn memcached_cannot_delete_the_items_of_a_prefix() {
 fn flush_says_that_the_cluster_has_more_nodes() {
     let server = Server::start(&[]);
     let address = server.address().to_string();
-    let hint = "the cluster has 2 nodes, and this was 1: --cluster deletes on all";
+    let hint = "this covered only 1 of the cluster's 2 nodes; --cluster flushes all";
     let words = [&["flush", "--yes"][..], &["flush", "--prefix", "k"]];
     let errors = |words: &[&str]| String::from_utf8(larder(&address, words, b"").stderr);
     for words in words {

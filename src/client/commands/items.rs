@@ -12,7 +12,6 @@ use serde_json::json;
 use crate::client::connection::requests::FetchedItem;
 use crate::client::connection::server_clock::unix_now;
 use crate::client::key::{Key, key_prefix, shown, with_bytes};
-use crate::client::node_lists;
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
 use crate::protocol::client::{StorageCommand, is_key};
 use crate::report::units::parse_duration;
@@ -130,7 +129,7 @@ pub(crate) fn get(context: &CliContext, options: &ItemKeys) -> ClientResult<()> 
             return Ok(Lookup::Miss);
         };
         if options.keys.len() == 1 || context.json {
-            print(context, key, Some(item))?;
+            print(context, key, item)?;
         } else {
             let value = escaped(&item.value, Whitespace::Escape);
             context.print(format!("{:width$}  {value}\n", shown(key)))?;
@@ -187,16 +186,22 @@ fn for_each_key(
     mut request: impl FnMut(&mut ClientConnection, &Key) -> ClientResult<Lookup>,
 ) -> ClientResult<()> {
     let router = context.key_router()?;
+    // A command that cannot be finished must not begin.
+    keys.iter()
+        .try_for_each(|key| router.index(key).map(drop))?;
     let mut connections = BTreeMap::new();
     let mut missing = Vec::new();
     for key in keys {
-        let connection = match connections.entry(router.index(key)) {
+        let connection = match connections.entry(router.index(key)?) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(new) => new.insert(context.connect_to(router.server(key))?),
+            Entry::Vacant(new) => new.insert(context.connect_to(router.server(key)?)?),
         };
         if request(connection, key)? == Lookup::Miss {
             missing.push(shown(key));
         }
+    }
+    if let Some((_, connection)) = connections.pop_first().filter(|_| !missing.is_empty()) {
+        context.explain_miss(connection);
     }
     match missing.len() {
         0 => Ok(()),
@@ -207,14 +212,15 @@ fn for_each_key(
 
 pub(crate) fn gat(context: &CliContext, options: &Touch) -> ClientResult<()> {
     let key = &options.key;
-    let item = context.connect_for(key)?.get_and_touch(key, options.ttl)?;
+    let item = context.ask_for(key, |connection| {
+        (connection.get_and_touch(key, options.ttl)?).ok_or(ClientError::NotFound)
+    })?;
     print(context, key, item)
 }
 
 /// Prints a value byte for byte. On a terminal it is escaped and followed by a newline. A newline is also added when
 /// commands come from standard input, to separate their results.
-fn print(context: &CliContext, key: &Key, item: Option<FetchedItem>) -> ClientResult<()> {
-    let item = item.ok_or(ClientError::NotFound)?;
+fn print(context: &CliContext, key: &Key, item: FetchedItem) -> ClientResult<()> {
     if context.json {
         let object = json!({ "flags": item.flags, "cas": item.cas, "size": item.value.len() });
         let object = with_bytes("value", &item.value, object);
@@ -263,8 +269,9 @@ pub(crate) fn store(context: &CliContext, how: StorageCommand, item: &NewItem) -
         }
         value => value,
     };
-    let mut connection = context.connect_for(key)?;
-    connection.store(how, key, item.flags, item.ttl, value)?;
+    context.ask_for(key, |connection| {
+        connection.store(how, key, item.flags, item.ttl, value)
+    })?;
     show_changed(context, key, "stored")
 }
 
@@ -285,9 +292,12 @@ pub(crate) fn delete(context: &CliContext, options: &ItemKeys) -> ClientResult<(
 
 pub(crate) fn touch(context: &CliContext, options: &Touch) -> ClientResult<()> {
     let key = &options.key;
-    if !context.connect_for(key)?.touch(key, options.ttl)? {
-        return Err(ClientError::NotFound);
-    }
+    context.ask_for(key, |connection| {
+        match connection.touch(key, options.ttl)? {
+            true => Ok(()),
+            false => Err(ClientError::NotFound),
+        }
+    })?;
     show_changed(context, key, "touched")
 }
 
@@ -297,9 +307,10 @@ pub(crate) fn count(
     direction: Direction,
 ) -> ClientResult<()> {
     let key = &options.key;
-    let mut connection = context.connect_for(key)?;
-    let value = connection.count(key, options.delta, direction == Direction::Down)?;
-    let value = value.ok_or(ClientError::NotFound)?;
+    let value = context.ask_for(key, |connection| {
+        let value = connection.count(key, options.delta, direction == Direction::Down)?;
+        value.ok_or(ClientError::NotFound)
+    })?;
     let json = with_bytes("key", key, json!({ "value": value }));
     context.show((format!("{value}\n"), json))
 }
@@ -319,15 +330,12 @@ pub(crate) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
         ));
     }
     let mut delay_s = options.delay;
-    let mut listed = 0;
     context.each_of(&nodes, |_, connection| {
         let exptime = u32::try_from(exptime(delay_s)).unwrap_or(u32::MAX);
         match prefix {
             None => connection.flush(exptime)?,
             Some(prefix) => connection.flush_prefix(prefix.as_bytes(), exptime)?,
         }
-        // Count the nodes in the server's node list. memcached and pairs have none, which counts as zero nodes.
-        listed = node_lists::served(connection).map_or(0, |list| list.nodes().len());
         let mut json = json!({ "flushed": true, "delay_s": delay_s });
         delay_s = delay_s.saturating_add(options.delay);
         let text = match prefix {
@@ -340,12 +348,7 @@ pub(crate) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
         }
         Ok((text, json))
     })?;
-    let count = nodes.len();
-    if count < listed {
-        context.warn(&format!(
-            "the cluster has {listed} nodes, and this was {count}: --cluster deletes on all"
-        ));
-    }
+    context.warn_of_other_nodes(None, "flushes all");
     Ok(())
 }
 

@@ -179,8 +179,7 @@ pub(crate) struct Inspect {
 
 pub(crate) fn inspect(context: &CliContext, options: &Inspect) -> ClientResult<()> {
     let key = &options.key;
-    let mut connection = context.connect_for(key)?;
-    let found = metadata(context, &mut connection, key)?;
+    let found = context.ask_for(key, |connection| metadata(context, connection, key))?;
     let value = |name: &str| found.get(name).filter(|value| !value.is_null());
     if let Some(only) = &options.only {
         let value = value(only)

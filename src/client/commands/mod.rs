@@ -341,8 +341,8 @@ The input can be several archives in a row, if all or none are compressed, and a
 Text dumps, as from `memcached-tool dump`, \
 are loaded too, but the exit code is then 5, because they have no end marker.
 
-With several servers or --cluster, name your client library with --placement. Each item goes to the server that this \
-library hashes it to. All servers must be reachable when the load starts.
+With several servers or --cluster, each item goes to the server that your clients hash it to. The load stops at the \
+first key whose scheme is unknown, and asks for --placement. All servers must be reachable when the load starts.
 
 An encrypted archive records the path of its key. If the key is somewhere else on this host, name it with --key-file.
 

@@ -91,6 +91,11 @@ impl Plan {
         old.iter().chain(added).cloned().collect()
     }
 
+    /// With one node in each list, any scheme fits.
+    pub(super) fn shows_scheme(&self) -> bool {
+        self.old.nodes().len() > 1 || self.new.nodes().len() > 1
+    }
+
     pub(super) fn is_same_change(&self, other: &Self) -> bool {
         self.old.nodes() == other.old.nodes() && self.new.nodes() == other.new.nodes()
     }

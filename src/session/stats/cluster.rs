@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::cluster::config_endpoint::{ConfigView, NodeHealth, NodeState};
 use crate::cluster::misrouting::MisroutingClient;
-use crate::cluster::rebalance::Summary;
+use crate::cluster::rebalance::{Scheme, Summary};
 use crate::cluster::replication::Refusal;
 use crate::cluster::{Node, NodeLoad};
 use crate::diagnosis::metrics::cluster::{
@@ -17,6 +17,7 @@ use crate::session::stats::replication::{PeerReport, ReplicationReport};
 use crate::session::stats::writer::StatsWriter;
 use crate::stats::history::HistoryFigure::{Gets, Hits, Limit, Others, Sets, Used};
 use crate::stats::history::{Point, Span};
+use crate::util::key_text::key_word;
 
 /// Maximum number of misrouting clients that are listed.
 const MISROUTING_COUNT_MAX: usize = 20;
@@ -41,6 +42,7 @@ pub(crate) struct ClusterReport {
     pub(crate) source_error: Option<Arc<String>>,
     is_volatile: bool,
     rebalance: Option<Summary>,
+    scheme: Option<Arc<Scheme>>,
     refusal: Option<Refusal>,
     refused_writes: Option<u64>,
     pub(crate) version: u32,
@@ -94,6 +96,7 @@ impl ClusterReport {
             source_error: endpoint.trouble(),
             is_volatile: shared.settings.at_startup().cluster.has_volatile_list(),
             rebalance: shared.rebalance.shares.summary(shared.clock.uptime()),
+            scheme: shared.rebalance.shares.last_scheme.load_full(),
             refusal: shared.refusal(),
             refused_writes: shared.premature_count(),
             version: view.version(),
@@ -130,6 +133,8 @@ impl ClusterReport {
             percent: client.percent.into(),
             scheme: client.scheme.name().to_owned(),
         });
+        let unhashed = self.scheme.iter().flat_map(|scheme| &scheme.unhashed);
+        let unhashed: Vec<_> = unhashed.map(|prefix| key_word(prefix)).collect();
         out.table(&ClusterMetrics {
             cmd_config_get: self.gets,
             cmd_config_set: self.sets,
@@ -148,6 +153,8 @@ impl ClusterReport {
                 .to_owned()
             }),
             rebalance_closed_s: self.rebalance.and_then(|it| Some(it.closed_for?.as_secs())),
+            placement: (self.scheme.as_ref()).map(|scheme| scheme.client.name().to_owned()),
+            placement_unhashed_prefixes: (!unhashed.is_empty()).then(|| unhashed.join(" ")),
             refusal: self.refusal,
             refused_writes: self.refused_writes,
             node_count: self.view.nodes().len() as u64,

@@ -237,6 +237,14 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "seconds for which an interrupted rebalance has made this node refuse writes to its moving keys; otherwise absent",
             ),
             (
+                "placement",
+                "hashing scheme of the last rebalance, the default of `larder --cluster --placement`; absent before the first",
+            ),
+            (
+                "placement_unhashed_prefixes",
+                "its unhashed key prefixes, separated by spaces; absent without any",
+            ),
+            (
                 "refusal",
                 "why this node [resets the connections of clients](failover.md#nodes-that-refuse-clients): `fenced`, `denied`, `awaits-primary` or `keeps-own-items`; absent while it serves",
             ),

@@ -9,6 +9,7 @@ mod file;
 mod fleet;
 mod hashing;
 mod host_names;
+mod known_scheme;
 mod one_writer;
 pub(crate) mod pair;
 mod rebalance;

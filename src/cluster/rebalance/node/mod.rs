@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::limits::{Limits, Safeguard};
 use super::message::{Ending, NODE_COUNT_MAX, Refusal, Reply, Request, SavedChange, Status};
-use super::plan::{Listed, NodeIndex, Plan, ShareId};
+use super::plan::{Listed, NodeIndex, Plan, Scheme, ShareId};
 use super::quota::ClientId;
 use super::share::{Access, Admission};
 use crate::own_keys::{NODE_CHANGE, is_own_key};
@@ -94,6 +94,8 @@ pub struct Shares<C> {
     /// Held by everything that changes the state of a share.
     transitions: Mutex<Transitions<C>>,
     is_unsettled: AtomicBool,
+    /// The hashing scheme of the last change whose list was published.
+    pub last_scheme: ArcSwapOption<Scheme>,
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +120,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
             change: Mutex::new(None),
             transitions: Mutex::default(),
             is_unsettled: AtomicBool::new(false),
+            last_scheme: ArcSwapOption::empty(),
         }
     }
 
@@ -453,6 +456,13 @@ impl<C: Clone + Default + Eq> Shares<C> {
         let mut slot = self.change.lock();
         let Some(change) = slot.as_mut() else { return };
         change.follow(served.as_ref(), host, &self.limits);
+        let scheme = &change.plan().scheme;
+        if change.is_published()
+            && change.plan().shows_scheme()
+            && self.last_scheme.load().as_deref() != Some(scheme)
+        {
+            self.last_scheme.store(Some(Arc::new(scheme.clone())));
+        }
         change.must_pause &= is_paused == Some(false);
         let is_unsettled = change.must_pause || change.is_unsettled(host.now(), &self.limits);
         self.is_unsettled.store(is_unsettled, Ordering::SeqCst);

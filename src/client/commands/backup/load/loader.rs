@@ -11,8 +11,9 @@ use std::time::Instant;
 use super::stored_keys::StoredKeys;
 use super::target::Target;
 use super::{LoadCounts, LoadMode};
+use crate::client::key_router::KeyRouter;
 use crate::client::rebalance::replicas::HeldKeys;
-use crate::client::{CliContext, ClientError, ClientResult, KeyRouter};
+use crate::client::{CliContext, ClientError, ClientResult};
 use crate::cluster::own_keys::is_own_key;
 use crate::protocol::client::archive::Record;
 
@@ -26,7 +27,7 @@ pub(super) struct ArchiveLoader {
     router: KeyRouter,
     /// In the order of `router.servers`.
     pub(super) targets: Vec<Target>,
-    /// Empty with `--placement`, which sends each key to its primary.
+    /// Empty with a hashing scheme, which sends each key to its primary.
     held_keys: HeldKeys,
     pub(super) mode: LoadMode,
     pub(super) stored_keys: StoredKeys,
@@ -53,7 +54,7 @@ impl ArchiveLoader {
         let mut targets = targets.collect::<ClientResult<Vec<_>>>()?;
         // A user may be allowed to store items, but not to read stats or the node list.
         let held_keys = match targets[0].idle_connection() {
-            Some(connection) if context.placements.is_empty() => {
+            Some(connection) if router.nodes.is_empty() => {
                 HeldKeys::read(connection).unwrap_or_default()
             }
             _ => HeldKeys::default(),
@@ -75,27 +76,27 @@ impl ArchiveLoader {
     }
 
     /// Adds a record to the batch, unless it has expired or must be skipped.
-    pub(super) fn put(&mut self, record: Record, value: &[u8]) -> BatchState {
+    pub(super) fn put(&mut self, record: Record, value: &[u8]) -> ClientResult<BatchState> {
         if is_own_key(&record.key) {
-            return BatchState::HasRoom;
+            return Ok(BatchState::HasRoom);
         }
         if self.held_keys.contains(&record.key) {
             self.counts.replicas += 1;
-            return BatchState::HasRoom;
+            return Ok(BatchState::HasRoom);
         }
-        let target = &mut self.targets[self.router.index(&record.key)];
+        let target = &mut self.targets[self.router.index(&record.key)?];
         if (self.mode == LoadMode::Add && record.stale) || target.has_expired(&record) {
             self.counts.expired += 1;
-            return BatchState::HasRoom;
+            return Ok(BatchState::HasRoom);
         }
         self.counts.sent += 1;
         self.counts.size += value.len() as u64;
         self.last.get_or_insert_default().clone_from(&record.key);
         target.put(record, value);
-        match target.is_batch_full() {
+        Ok(match target.is_batch_full() {
             true => BatchState::Full,
             false => BatchState::HasRoom,
-        }
+        })
     }
 
     /// Sends the batch, and reads the replies to the previous one.

@@ -216,7 +216,11 @@ fn store_all(
             loader.finish()?;
             return next.map(|_| ());
         };
-        if loader.put(record, &value) == BatchState::Full {
+        let state = loader.put(record, &value);
+        if state.is_err() {
+            loader.finish()?;
+        }
+        if state? == BatchState::Full {
             loader.send_and_read()?;
             let counts = &loader.counts;
             if let Some(progress) = progress {
