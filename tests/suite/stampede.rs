@@ -212,6 +212,18 @@ fn datagrams_do_not_wait() {
 }
 
 #[test]
+fn grace_protects_requests_that_share_a_connection() {
+    let server = Server::start(&["--grace", "page:=300", "--grace-retry", "300"]);
+    let mut shared = server.connect();
+    shared.ask("set page:1 0 1 3\r\nold\r\n", "STORED\r\n");
+    let mut is_hit = || !shared.list("get page:1").is_empty();
+    assert!(wait_until(|| !is_hit()));
+    let hits: Vec<_> = (0..30).map(|_| is_hit()).collect();
+    // A library that reads again after taking its lock must not see the stale value.
+    assert_eq!(hits, [&[false; 3][..], &[true; 27]].concat());
+}
+
+#[test]
 fn a_reload_changes_the_prefixes() {
     let settings = text_file("wait page:=60000\n");
     let server = Server::start(&["--config", path_text(settings.path())]);
