@@ -58,7 +58,7 @@ fn moving_a_page_evicts_only_the_least_useful_items() {
         }
     }
     for _ in 0..40 {
-        store.reassign(i32::from(class), 0, later(2));
+        store.reassign_pages(i32::from(class), 0, 1, later(2));
     }
     let lost = |key: &&String| value(&store, key.as_bytes(), later(2)).is_err();
     assert_eq!(keys.iter().filter(lost).count(), 0);
@@ -612,6 +612,20 @@ fn the_pool_is_a_valid_source_of_a_reassignment() {
     assert_eq!(store.reassign(0, 1, NOW), Reassign::NoSpare);
     assert_eq!(store.reassign(0, 99, NOW), Reassign::BadClass);
     assert_eq!(store.reassign(-2, 1, NOW), Reassign::BadClass);
+}
+
+#[test]
+fn a_reassignment_moves_a_mebibyte_as_in_memcached() {
+    let store = store(&testing::config(8));
+    let mut class = 0;
+    for number in 0..4000 {
+        class = set(&store, number.to_string().as_bytes(), &noise(1000), NOW).class;
+    }
+    let pages = || store.class_stats(NOW)[usize::from(class)].total_pages;
+    let before = pages();
+    assert_eq!(store.reassign(class.into(), 0, NOW), Reassign::Started);
+    assert_eq!(before - pages(), 64);
+    store.check();
 }
 
 #[test]
