@@ -62,8 +62,8 @@ resources: {}
 # leave stale values, so this is for values that never change. The chart rejects it together with replication.
 persistence:
   # Gives each node a persistent volume of this size, such as 20Gi. It needs a tenth more than memoryLimit and flashSize
-  # together. Values that compress well can need three times memoryLimit. Kubernetes cannot change size and storageClass
-  # in an existing release, so follow the steps in docs/kubernetes.md.
+  # together. Kubernetes cannot change size and storageClass in an existing release, so follow the steps in
+  # docs/kubernetes.md.
   size: ""
   # Default: that of the Kubernetes cluster.
   storageClass: ""

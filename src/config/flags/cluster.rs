@@ -67,8 +67,8 @@ pub(super) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "cluster-etcd-cert",
-        help: "PEM file with the client certificate for etcd. Required if etcd runs with --client-cert-auth. Read \
-               again on SIGHUP, and automatically before it expires, like --ssl-chain-cert.",
+        help: "PEM file with the client certificate for etcd. Required if etcd runs with --client-cert-auth. A \
+               changed file takes effect within seconds.",
         ..text!("FILE", cluster.etcd.credentials.cert_file)
     },
     Setting {

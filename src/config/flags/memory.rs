@@ -202,7 +202,7 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Compress values of 48 bytes or more while less than a quarter of the memory is free, so that \
                more items fit. Clients get their values back unchanged. Serialized objects, HTML and JSON compress \
                well, but values that the client has already compressed or encrypted do not. While any user's ACL is \
-               limited to key prefixes, only values above 3 KiB are compressed.",
+               limited to key prefixes, or allows writes but no reads, only values above 3 KiB are compressed.",
         ..toggle!(store.compress)
     },
     Setting {
