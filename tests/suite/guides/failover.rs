@@ -229,19 +229,36 @@ fn django_under_asgi_keeps_all_sessions_through_a_crash() {
 
 #[test]
 #[ignore = "installs packages: make test-frameworks"]
+fn django_with_auto_discovery_keeps_all_sessions_through_a_join_and_a_crash() {
+    for web_server in [gunicorn(), uvicorn()] {
+        let mut site = django();
+        site.add_files(&recipe("With auto discovery"));
+        // The first node is the endpoint, so its crash also shows that the last list stays in use.
+        let endpoint = "CACHES['sessions']['LOCATION'] = '10.0.0.1:11211'\n";
+        site.append("shop/settings.py", endpoint);
+        site.edit("shop/settings.py", "interval\"] = 60", "interval\"] = 1");
+        site.open(&web_server);
+        assert_eq!(site.join_node(4), 0, "{}", site.web_log());
+        assert_eq!(site.visit(), 0, "{}", site.web_log());
+        site.await_current();
+        site.stop_node(0, Signal::KILL);
+        assert_eq!(count_failures(&mut site), [0, 0], "{}", site.web_log());
+    }
+}
+
+#[test]
+#[ignore = "installs packages: make test-frameworks"]
 fn django_fails_over_with_tls_and_authentication() {
     let mut site = django();
     secure(&site, &section(CLIENTS, "TLS in Django and Flask"));
     assert_no_session_is_lost(&mut site, &gunicorn());
     site.await_current();
-    let check = section(TUTORIAL, "7. Test the connection");
-    let variables = [
-        command(&check, "export LARDER_SERVER").lines().next(),
-        command(&check, "export LARDER_USER").lines().next(),
-    ];
-    let variables = variables.map(|line| line.expect("a line")).join("\n");
-    let variables = variables.replace("cache-1.example:$PORT", "10.0.0.1:11211");
-    let nodes = site.run(&format!("{variables}\nlarder cluster nodes"));
+    let login = section(TUTORIAL, "5. Require the passwords");
+    let variables = command(&login, "export LARDER_USER").lines().next();
+    let nodes = site.run(&format!(
+        "{}\nlarder -s 10.0.0.1:11211 --tls-ca /etc/larder/ca.pem cluster nodes",
+        variables.expect("a line")
+    ));
     assert!(nodes.contains("current"), "{nodes}");
 }
 

@@ -7,7 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use rustix::process::Signal;
 
@@ -16,7 +16,7 @@ use crate::admin::{admin_address, get};
 use crate::support::cli::LARDER;
 use crate::support::code_block::{CodeBlock, code_blocks};
 use crate::support::process::{Running, test_timeout, wait_until};
-use crate::support::server::free_port;
+use crate::support::server::{NODE_STATE, free_port};
 use crate::support::third_party::{root, run};
 use crate::support::{Server, path_text};
 
@@ -175,7 +175,33 @@ impl Site {
         std::fs::write(&file, config).expect("a file");
         let port = format!("-p{}", self.cache_port);
         let config = format!("--config={}", file.display());
-        Server::start_unready(&[&config, &port, "-t1", "-v", "--admin=127.0.0.1:0"])
+        let admin = "--admin=127.0.0.1:0";
+        Server::start_unready(&[&config, &port, NODE_STATE, "-t1", "-v", admin])
+    }
+
+    /// Adds a node as the guide to rebalancing says, while the users keep visiting. Returns their failed pages.
+    #[track_caller]
+    pub(super) fn join_node(&mut self, refresh_s: u32) -> usize {
+        self.nodes.push(self.launch(self.nodes.len()));
+        let added = format!("10.0.0.{}:11211", self.nodes.len());
+        let options = format!("--placement pymemcache --refresh {refresh_s}");
+        let script =
+            format!("exec larder -s 10.0.0.1:11211 cluster join {added} {options} 2> join.log");
+        let mut join = Running::start(self.shell(&script).stdout(Stdio::null()));
+        let path = self.path("join.log");
+        let log = || std::fs::read_to_string(&path).unwrap_or_default();
+        assert!(wait_until(|| log().contains("version 2")), "{}", log());
+        self.run(&format!(
+            "sed -i 's/version 1/version 2\\n{added}/' /etc/larder/nodes"
+        ));
+        let mut failures = 0;
+        wait_until(|| {
+            failures += self.visit();
+            !matches!(join.try_wait(), Ok(None))
+        });
+        let status = join.try_wait().expect("a child");
+        assert!(status.is_some_and(|it| it.success()), "{}", log());
+        failures
     }
 
     pub(super) fn stop_node(&mut self, index: usize, signal: Signal) {
@@ -201,7 +227,7 @@ impl Site {
                 let peers = json["nodes"].as_array().into_iter().flatten();
                 let current =
                     peers.filter(|peer| peer["copies"] == "current" && peer["copies_waiting"] == 0);
-                current.count() == NODE_COUNT - 1
+                current.count() == self.nodes.len() - 1
             });
             assert!(is_current, "{report}\n{}", node.log());
         }

@@ -4,12 +4,14 @@ Django's `cache` session engine treats any error as a missing session, so these 
 """
 
 import socket
-from functools import cached_property
+import time
+from contextlib import closing
 from typing import Any
 
 from django.core.cache.backends.memcached import PyMemcacheCache
+from pymemcache.client.base import Client
 from pymemcache.client.retrying import RetryingClient
-from pymemcache.exceptions import MemcacheUnexpectedCloseError
+from pymemcache.exceptions import MemcacheError, MemcacheUnexpectedCloseError
 
 
 class RetryingCache(PyMemcacheCache):  # type: ignore[misc]
@@ -48,13 +50,64 @@ class SocketsWithTimeout:
         return sock
 
 
-class FailoverCache(PyMemcacheCache):  # type: ignore[misc]
-    """For a replicated cluster. Use it only for sessions, because a retried `incr` can count twice."""
+class NodeList:
+    """The nodes behind a configuration endpoint. The last list stays in use while the endpoint fails."""
 
-    @cached_property
+    def __init__(self) -> None:
+        self.latest: tuple[int, list[tuple[str, int]]] = (0, [])
+        self.due = 0.0
+
+    def nodes(self, endpoint: str, interval: float, options: dict[str, Any]) -> list[tuple[str, int]]:
+        if self.latest[1] and time.monotonic() < self.due:
+            return self.latest[1]
+        self.due = time.monotonic() + min(interval, 5)
+        settings = {name: options.get(name) for name in ("connect_timeout", "timeout", "tls_context")}
+        try:
+            with closing(RetryingClient(Client(endpoint, **settings), attempts=1 if self.latest[1] else 3)) as client:
+                reply = client.raw_command("config get cluster", "END\r\n")
+        except (OSError, MemcacheError):
+            if not self.latest[1]:
+                raise
+        else:
+            version, *entries = reply.decode().partition("\r\n")[2].split()
+            nodes = [(address or name, int(port)) for name, address, port in (entry.split("|") for entry in entries)]
+            if int(version) >= self.latest[0]:
+                self.latest = (int(version), nodes)
+            self.due = time.monotonic() + interval
+        return self.latest[1]
+
+
+# Django creates a backend for each thread, and under ASGI for each request.
+NODE_LISTS: dict[str, NodeList] = {}
+
+
+class FailoverCache(PyMemcacheCache):  # type: ignore[misc]
+    """For a replicated cluster. Use it only for sessions, because a retried `incr` can count twice.
+
+    With the option `discovery_interval`, in seconds, LOCATION is a configuration endpoint.
+    """
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self._interval = self._options.pop("discovery_interval", None)
+        self._nodes: Any = None
+        self._client: Any = None
+
+    @property
     def _cache(self) -> Any:
-        # The kernel counts from its first retransmission, and must give up before the client fails over.
-        sockets = SocketsWithTimeout((self._options.get("timeout") or 0) / 2)
-        client = self._class(self.client_servers, **{"socket_module": sockets, **self._options})
-        # Up to three attempts: on the broken connection, on a new one, and on the failover node.
-        return RetryingClient(client, attempts=3, retry_for=[OSError, MemcacheUnexpectedCloseError])
+        nodes = self.client_servers
+        if self._interval:
+            nodes = NODE_LISTS.setdefault(nodes[0], NodeList()).nodes(nodes[0], self._interval, self._options)
+        if nodes != self._nodes:
+            self.close()
+            # The kernel counts from its first retransmission, and must give up before the client fails over.
+            sockets = SocketsWithTimeout((self._options.get("timeout") or 0) / 2)
+            client = self._class(nodes, **{"socket_module": sockets, **self._options})
+            # Up to three attempts: on the broken connection, on a new one, and on the failover node.
+            self._client = RetryingClient(client, attempts=3, retry_for=[OSError, MemcacheUnexpectedCloseError])
+            self._nodes = nodes
+        return self._client
+
+    def close(self, **kwargs: Any) -> None:
+        if self._client is not None:
+            self._client.disconnect_all()
