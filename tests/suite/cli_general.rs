@@ -459,6 +459,7 @@ fn the_nodes_of_cluster_dev_replicate() {
     for (words, stop) in [([rule, "--"], Signal::TERM), (["--", rule], Signal::USR1)] {
         let directory = tempfile::tempdir().expect("a directory");
         let port = free_port();
+        let admin_port = free_port().to_string();
         let log = tempfile::NamedTempFile::new().expect("a file");
         let errors = || std::fs::read_to_string(log.path()).expect("text");
         let mut command = command();
@@ -472,6 +473,7 @@ fn the_nodes_of_cluster_dev_replicate() {
                 "--port",
                 &port.to_string(),
             ])
+            .args(["--admin-port", &admin_port])
             .arg("--larderd")
             .arg(crate::support::server::larderd())
             .args(words)
@@ -483,6 +485,13 @@ fn the_nodes_of_cluster_dev_replicate() {
         let mut lines = std::io::BufReader::new(child.stdout.take().expect("a pipe")).lines();
         let mut next_line = || lines.next().unwrap_or_else(|| panic!("{}", errors()));
         let nodes = [(); 2].map(|()| next_line().expect("a line"));
+        for host in ["127.0.0.1", "127.0.0.2"] {
+            let address = format!("{host}:{admin_port}");
+            let url = format!("    http://{address}/");
+            while next_line().expect("a line") != url {}
+            let page = crate::admin::get(address.parse().expect("an address"), "/");
+            assert_eq!(page.status, 200);
+        }
         let owner = ["cluster", "owner", "s:1", "--client", "gomemcache"];
         let primary = usize::from(larder_ok(&nodes[0], &owner).contains("127.0.0.2"));
         larder_ok(&nodes[primary], &["set", "s:1", "cart"]);

@@ -26,7 +26,8 @@ use crate::cluster::replication::CopyRule;
 use crate::cluster::{Node, NodeList};
 use crate::limits::PORT_DEFAULT;
 
-/// The admin port that the packaged configurations of larderd and HAProxy use.
+/// The admin port that the packaged configurations of larderd and HAProxy use. A cluster needs none, and opens one only
+/// on request, because an installed larderd may be listening there.
 const ADMIN_PORT_DEFAULT: u16 = 9150;
 
 /// The maximum number of nodes, the same as in an ElastiCache cluster.
@@ -53,10 +54,9 @@ pub(crate) struct Dev {
     /// Run a primary and a standby behind HAProxy, instead of a cluster
     #[arg(long, conflicts_with_all = ["count", "copies"])]
     pair: bool,
-    /// With --pair: port of each node's dashboard and health check
-    #[arg(long, value_name = "PORT", requires = "pair", default_value_t = ADMIN_PORT_DEFAULT,
-        value_parser = crate::client::connection::address::port)]
-    admin_port: u16,
+    /// Port of each node's dashboard and health check [default: 9150 with --pair, otherwise none]
+    #[arg(long, value_name = "PORT", value_parser = crate::client::connection::address::port)]
+    admin_port: Option<u16>,
     /// With --pair: the HAProxy to run [default: haproxy in PATH or /usr/sbin]
     #[arg(long, value_name = "FILE", requires = "pair")]
     haproxy: Option<PathBuf>,
@@ -79,6 +79,11 @@ impl Dev {
         !self.copies.is_empty()
             || self.options.iter().any(is_rule)
             || std::env::var_os("LARDER_COPIES").is_some_and(|rules| !rules.is_empty())
+    }
+
+    /// A pair always has an admin port, for the health checks of HAProxy.
+    fn pair_admin_port(&self) -> u16 {
+        self.admin_port.unwrap_or(ADMIN_PORT_DEFAULT)
     }
 
     /// Starts a larderd on `host`. The user's options follow `arguments`, so that they take precedence.
@@ -154,6 +159,9 @@ pub(crate) fn run(context: &CliContext, options: &Dev) -> ClientResult<()> {
         for rule in &options.copies {
             arguments.push(format!("--copies={rule}").into());
         }
+        if let Some(port) = options.admin_port {
+            arguments.push(format!("--admin={}:{port}", node.name()).into());
+        }
         let child = options.start_node(node.name(), &arguments)?;
         let address = format!("{}:{}", node.name(), node.port());
         nodes.0.push((address, child));
@@ -168,7 +176,10 @@ pub(crate) fn run(context: &CliContext, options: &Dev) -> ClientResult<()> {
     } else {
         discovery_usage(&members)
     };
-    context.print(format!("{usage}\nPress Ctrl-C to stop the cluster.\n"))?;
+    let dashboards = dashboard_usage(&members, options.admin_port);
+    context.print(format!(
+        "{usage}\n{dashboards}\nPress Ctrl-C to stop the cluster.\n"
+    ))?;
     for signal in signals.forever() {
         if signal != SIGCHLD {
             break;
@@ -236,6 +247,17 @@ fn addresses(members: &NodeList) -> Vec<String> {
     nodes
         .map(|node| format!("{}:{}", node.name(), node.port()))
         .collect()
+}
+
+fn dashboard_usage(members: &NodeList, admin_port: Option<u16>) -> String {
+    let Some(port) = admin_port else {
+        return format!("For a dashboard on each node, add --admin-port {ADMIN_PORT_DEFAULT}.\n");
+    };
+    let mut text = "Each node has a dashboard:\n\n".to_owned();
+    for node in members.nodes() {
+        let _ = writeln!(text, "    http://{}:{port}/", node.name());
+    }
+    text
 }
 
 fn replication_usage(members: &NodeList, pids: &[u32]) -> String {

@@ -80,7 +80,7 @@ impl PairNode {
         let arguments = [
             format!("--pair={PRIMARY_IP}:{port},{STANDBY_IP}:{port}").into(),
             format!("--advertise={ip}").into(),
-            format!("--admin={ip}:{}", options.admin_port).into(),
+            format!("--admin={ip}:{}", options.pair_admin_port()).into(),
         ];
         Ok(Self {
             role,
@@ -193,8 +193,8 @@ fn check_addresses(options: &Dev) -> ClientResult<()> {
         (HAPROXY_IP, options.port, "--port"),
         (PRIMARY_IP, options.port, "--port"),
         (STANDBY_IP, options.port, "--port"),
-        (PRIMARY_IP, options.admin_port, "--admin-port"),
-        (STANDBY_IP, options.admin_port, "--admin-port"),
+        (PRIMARY_IP, options.pair_admin_port(), "--admin-port"),
+        (STANDBY_IP, options.pair_admin_port(), "--admin-port"),
     ] {
         TcpListener::bind((ip, port)).map_err(|error| {
             ClientError::local(format!(
@@ -245,7 +245,7 @@ fn write_haproxy_config(options: &Dev) -> io::Result<NamedTempFile> {
         .replace("127.0.0.1:11211", &format!("{HAPROXY_IP}:{port}"))
         .replace("cache-1.example:11211", &format!("{PRIMARY_IP}:{port}"))
         .replace("cache-2.example:11211", &format!("{STANDBY_IP}:{port}"))
-        .replace("port 9150", &format!("port {}", options.admin_port));
+        .replace("port 9150", &format!("port {}", options.pair_admin_port()));
     let mut file = NamedTempFile::new()?;
     file.write_all(config.as_bytes())?;
     Ok(file)
@@ -304,7 +304,7 @@ fn restart_nodes(context: &CliContext, options: &Dev, nodes: &mut [PairNode]) ->
 
 fn usage(options: &Dev, primary: &PairNode) -> String {
     let port = options.port;
-    let admin_port = options.admin_port;
+    let admin_port = options.pair_admin_port();
     let address = format!("{HAPROXY_IP}:{port}");
     format!(
         "{address}\n\n\
