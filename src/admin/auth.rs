@@ -72,7 +72,7 @@ named_enum! {
 }
 
 impl AccessRefusal {
-    pub(super) fn answer(self) -> Response {
+    pub(super) fn answer(self, request: &HttpRequest<'_>) -> Response {
         let status = match self {
             Self::Token => HttpStatus::Unauthorized,
             Self::OtherHost
@@ -81,7 +81,11 @@ impl AccessRefusal {
             | Self::ReadOnly
             | Self::PublicOnly => HttpStatus::Forbidden,
         };
-        Response::text(status, self.name())
+        Response {
+            // The script gives up after five seconds, which would close the dialog while the user is typing.
+            asks_for_password: self == Self::Token && !request.is_from_script,
+            ..Response::text(status, self.name())
+        }
     }
 }
 
@@ -260,6 +264,7 @@ mod tests {
         origin: None,
         site: None,
         navigation: false,
+        is_from_script: false,
         is_kubelet: false,
         report: None,
         keep_alive: true,

@@ -35,6 +35,9 @@ pub(super) struct HttpRequest<'a> {
     pub(super) site: Option<&'a str>,
     /// `Sec-Fetch-Mode: navigate`: the user opened the URL, as opposed to a script requesting it.
     pub(super) navigation: bool,
+    /// `X-Requested-With`: a request of the dashboard's script. Unlike `Sec-Fetch-Mode`, it is also sent to other hosts
+    /// without TLS.
+    pub(super) is_from_script: bool,
     /// `User-Agent: kube-probe/VERSION`: a probe of Kubernetes.
     pub(super) is_kubelet: bool,
     /// `Larder-Up: 1,0`: whether HAProxy considers the primary and the standby of a pair up.
@@ -92,11 +95,7 @@ impl HttpStatus {
     /// Returns the headers that HTTP requires with this status.
     const fn header(self) -> &'static str {
         match self {
-            // Makes browsers ask for the password and send it from then on.
-            Self::Unauthorized => {
-                "WWW-Authenticate: Bearer realm=\"larder\"\r\n\
-                 WWW-Authenticate: Basic realm=\"larder\", charset=\"UTF-8\"\r\n"
-            }
+            Self::Unauthorized => "WWW-Authenticate: Bearer realm=\"larder\"\r\n",
             Self::MethodNotAllowed => "Allow: GET, HEAD, POST\r\n",
             _ => "",
         }
@@ -117,6 +116,8 @@ pub(super) struct Response {
     pub(super) content_type: &'static str,
     pub(super) body: String,
     pub(super) policy: &'static str,
+    /// Makes browsers ask for the password and send it from then on.
+    pub(super) asks_for_password: bool,
 }
 
 /// Content Security Policy for all responses other than the admin page.
@@ -138,6 +139,7 @@ impl Response {
             content_type,
             body,
             policy: POLICY,
+            asks_for_password: false,
         }
     }
 
@@ -152,11 +154,16 @@ impl Response {
             Persistence::KeepAlive => "keep-alive",
             Persistence::Close => "close",
         };
+        let challenge = if self.asks_for_password {
+            "WWW-Authenticate: Basic realm=\"larder\", charset=\"UTF-8\"\r\n"
+        } else {
+            ""
+        };
         let head = format!(
             "HTTP/1.1 {}\r\nContent-Type: {}\r\nContent-Length: {}\r\nConnection: {connection}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
              Content-Security-Policy: {}\r\nCross-Origin-Resource-Policy: same-origin\r\n\
-             Referrer-Policy: no-referrer\r\n{}\r\n",
+             Referrer-Policy: no-referrer\r\n{}{challenge}\r\n",
             self.status.name(),
             self.content_type,
             self.body.len(),
@@ -228,6 +235,7 @@ fn read_head<'a>(head: &httparse::Request<'_, 'a>) -> Result<HttpRequest<'a>, Ht
         origin: text("origin")?,
         site: text("sec-fetch-site")?,
         navigation: text("sec-fetch-mode")? == Some("navigate"),
+        is_from_script: values("x-requested-with").any(|value| value == b"XMLHttpRequest"),
         is_kubelet: values("user-agent").any(|agent| agent.starts_with(b"kube-probe/")),
         report: values("larder-up").next().and_then(parse_report),
         keep_alive: is_modern && !closes,
@@ -270,6 +278,7 @@ mod tests {
             origin: None,
             site: None,
             navigation: false,
+            is_from_script: false,
             is_kubelet: false,
             report: None,
             keep_alive: true,

@@ -103,7 +103,7 @@ pub(super) fn answer_at_once(
     };
     if let Err(refusal) = access {
         state.denied.add(1);
-        return Some(refusal.answer());
+        return Some(refusal.answer(request));
     }
     is_health_check.then(|| answer(state, auth, request))
 }
