@@ -76,18 +76,22 @@ class Browser:
         with contextlib.suppress(OSError):
             self.folder.cleanup()
 
-    def call(self, method, session=None, **arguments):
-        """Calls a method and waits for the result. Events in between are stored."""
+    def _send(self, method, session, **arguments):
         self.last += 1
         message = {"id": self.last, "method": method, "params": arguments}
         if session:
             message["sessionId"] = session
         os.write(self.commands, json.dumps(message).encode() + b"\0")
+        return self.last
+
+    def call(self, method, session=None, **arguments):
+        """Calls a method and waits for the result. Events in between are stored."""
+        number = self._send(method, session, **arguments)
         deadline = time.monotonic() + TIMEOUT_S
         while True:
             answer = self._next(deadline)
             assert answer, f"{method}: no answer"
-            if answer.get("id") == self.last:
+            if answer.get("id") == number:
                 assert "error" not in answer, f"{method}: {answer['error']}"
                 return answer["result"]
 
@@ -106,7 +110,10 @@ class Browser:
             self.input += piece
         message, self.input = self.input.split(b"\0", 1)
         event = json.loads(message)
-        if "method" in event:
+        if event.get("method") == "Fetch.requestPaused":
+            # `Page.hold_password_dialogs` pauses all other requests too.
+            self._send("Fetch.continueRequest", event["sessionId"], requestId=event["params"]["requestId"])
+        elif "method" in event:
             self.events.append(event)
         return event
 
@@ -196,6 +203,20 @@ class Page:
         self.wait(lambda: len(self.events(opened)) > before, "a question")
         self.call("Page.handleJavaScriptDialog", accept=accept)
         return self.events(opened)[-1]["message"]
+
+    def hold_password_dialogs(self):
+        """Keeps password dialogs open, as events `Fetch.authRequired`. By default they are cancelled."""
+        self.call("Fetch.enable", handleAuthRequests=True)
+
+    def reload_with_password(self, password):
+        """Reloads the page, and answers its password dialog. Needs `hold_password_dialogs`."""
+        dialogs, loads = len(self.events("Fetch.authRequired")), len(self.events("Page.loadEventFired"))
+        self.eval("void setTimeout(() => location.reload())")
+        self.wait(lambda: len(self.events("Fetch.authRequired")) > dialogs, "a password dialog")
+        answer = {"response": "ProvideCredentials", "username": "operator", "password": password}
+        request = self.events("Fetch.authRequired")[-1]["requestId"]
+        self.call("Fetch.continueWithAuth", requestId=request, authChallengeResponse=answer)
+        self.wait(lambda: len(self.events("Page.loadEventFired")) > loads, "the page to load")
 
     def text(self, selector):
         """The text of an element."""

@@ -7,6 +7,8 @@
 `port=PORT`   cache port of the first server
 `other=PORT`  cache port of the second server, with user `USER` and password `secret`
 `pid=NUMBER`  process of the first server
+`larderd=FILE`  the program, for a case that restarts a server
+`free=PORT,PORT`  unused ports for that server
 `keep=FILE`   write a screenshot to this file
 
 Both servers log every request as slow. Each case opens its own page in one browser, and prints its name
@@ -14,11 +16,15 @@ when it has passed.
 """
 
 import base64
+import contextlib
 import json
 import os
+import pathlib
 import signal
 import socket
+import subprocess
 import sys
+import tempfile
 
 from browser import Browser
 
@@ -26,6 +32,7 @@ WORDS = dict(word.partition("=")[::2] for word in sys.argv[1:])
 OPEN, CLOSED, TOKEN = WORDS["open"], WORDS["closed"], WORDS["token"]
 SECURE = WORDS["secure"]
 PORT, OTHER, PID = int(WORDS["port"]), int(WORDS["other"]), int(WORDS["pid"])
+FREE = WORDS["free"].split(",")
 MARKUP = "<img src=x onerror=document.title='owned'>"
 USER = MARKUP.replace(" ", "/")
 
@@ -93,7 +100,7 @@ def without_scripts_the_page_has_tables(browser):
         assert page.text("[data-tile=items] b") == "3"
         rows = "document.querySelectorAll('[data-table=%s] tbody tr').length"
         assert page.eval(rows % "workers") == 2
-        assert page.eval(rows % "memory") == 1
+        assert page.eval(rows % "slabs") == 1
         assert page.eval(rows % "cluster") == 1
         assert page.eval(rows % "big-keys") == 3
         assert page.text("#advice h2") == "Notes"
@@ -129,10 +136,10 @@ def with_scripts_the_page_is_updated(browser):
         store(40, first=100)
         page.await_true(f"document.querySelector('[data-tile=items] b').textContent == {before + 40}")
         page.await_true("document.querySelector('#requests-plot path.one').getAttribute('d').includes('L')")
-        assert page.text("[data-table=memory] tbody tr td:nth-child(3)") == str(before + 40)
+        assert page.text("[data-table=slabs] tbody tr td:nth-child(3)") == str(before + 40)
         # A new slab class becomes a row.
         send(b"set large 0 0 9000\r\n" + b"x" * 9000 + b"\r\n", b"STORED\r\n")
-        page.await_true("document.querySelectorAll('[data-table=memory] tbody tr').length === 2")
+        page.await_true("document.querySelectorAll('[data-table=slabs] tbody tr').length === 2")
         assert not page.complaints(), page.complaints()
 
 
@@ -190,6 +197,10 @@ def the_chart_has_latency_and_events(browser):
 
         page.wait(is_measured, "a latency")
         assert page.text("[data-tile=latency] .note").startswith("get p99"), page.text("[data-tile=latency]")
+        # The legend keeps that latency when a newer point has none.
+        history = "fetch('/api/v1/history').then(answer => answer.json())"
+        page.await_true(history + ".then(history => history.series.get_p99_us.slice(-2).every(us => us === null))")
+        assert page.text("#latency-chart .legend .one") != "get -"
         events = texts("#events li")
         page.await_true(f"{events}.length === 3")
         limit, flush, start = page.eval(events)
@@ -225,6 +236,7 @@ def a_new_server_fills_its_charts(browser):
 
 
 def every_section_fits_every_screen(browser):
+    send(b"set shop:views/products/show:8f3a2b1c9d/en-US/24 0 0 20000\r\n" + b"x" * 20000 + b"\r\n", b"STORED\r\n")
     with socket.create_connection(("127.0.0.1", PORT), 20) as client:
         client.sendall(b"get " + b"key:1 " * 40 + b"\r\n")
         for width in (320, 390, 768, 1024, 1440, 1920):
@@ -247,6 +259,8 @@ def fits(page, width, view):
     found = "[...document.querySelectorAll('%s')].filter(e => e.offsetWidth > 0 && %s).map(e => e.textContent)"
     cut = page.eval(found % (".wide", "e.scrollWidth > e.clientWidth"))
     assert width < 1024 or not cut, (width, view, cut)
+    cut = page.eval(found % ("nav, .key, .key a", "e.scrollWidth > e.clientWidth"))
+    assert not cut, (width, view, cut)
     narrow = page.eval(found % ("td, tbody th", "e.offsetHeight > 5 * e.offsetWidth"))
     assert not narrow, (width, view, narrow)
 
@@ -264,7 +278,13 @@ def the_navigation_shows_one_section(browser):
             colours = {name: page.eval(current % name) for name in VIEWS}
             others = {colour for name, colour in colours.items() if name != view}
             assert len(others) == 1 and colours[view] not in others, colours
-        assert len(seen) == len(set(seen)) and {"slow", "memory", "big-keys", "cluster", "settings"} <= set(seen), seen
+        assert len(seen) == len(set(seen)) and {"slow", "slabs", "big-keys", "cluster", "settings"} <= set(seen), seen
+        # The keyboard continues at the top of a view, and not at its third table.
+        page.eval("document.querySelector('nav [href=\"#memory\"]').focus()")
+        page.press(*ENTER)
+        page.await_true("location.hash === '#memory'")
+        page.press(*TAB)
+        assert page.eval("document.activeElement.closest('section').id") in ("sizes", "prefix-memory")
         # The navigation stays visible.
         page.eval("scrollTo(0, 10000)")
         assert page.eval("document.querySelector('nav').getBoundingClientRect().top") >= 0
@@ -275,8 +295,8 @@ def tables_are_sorted_by_any_column(browser):
     with browser.page() as page:
         page.open(OPEN)
         is_live(page)
-        sizes = "(() => [...document.querySelectorAll('[data-table=memory] tbody th')].map(c => +c.textContent))()"
-        head = "document.querySelectorAll('[data-table=memory] thead button')[%d]"
+        sizes = "(() => [...document.querySelectorAll('[data-table=slabs] tbody th')].map(c => +c.textContent))()"
+        head = "document.querySelectorAll('[data-table=slabs] thead button')[%d]"
         own = page.eval(sizes)
         assert len(own) > 2 and own == sorted(own), own
         # By the largest item, the largest first: 9.1 KiB is more than 96 B.
@@ -322,6 +342,12 @@ def keys_can_be_looked_up(browser):
         look_up(page, "absent")
         page.await_true("document.querySelector('#key .note').textContent === 'No item has this key.'")
         assert page.eval(cells) == []
+        # A failure is a passing message, and not the result of the lookup.
+        page.call("Network.setBlockedURLs", urls=["*key=*"])
+        look_up(page, "absent")
+        page.await_true("document.getElementById('result').textContent === 'Failed: no response.'")
+        assert page.text("#found") == ""
+        page.call("Network.setBlockedURLs", urls=[])
         # Keys in tables are links to their items.
         page.eval("document.querySelector('[data-table=big-keys] a.look').click()")
         page.await_true(cells + ".length > 0")
@@ -349,6 +375,34 @@ def keys_can_be_looked_up(browser):
         page.await_true("document.getElementById('value') !== null")
         assert page.text("#value") == "\n" + MARKUP + "\r\n2", page.text("#value")
         assert page.eval("document.querySelectorAll('img').length") == 0
+        page.click_and_answer("[data-change=flush_all] button", accept=True)
+        page.await_true("document.getElementById('found').textContent === ''")
+
+
+def the_focus_follows_its_client(browser):
+    with contextlib.ExitStack() as stack, browser.page() as page:
+        for _ in range(2):
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", OTHER), 20))
+            login = f"{USER} secret".encode()
+            client.sendall(b"set login 0 0 %d\r\n%s\r\n" % (len(login), login))
+            assert client.recv(100) == b"STORED\r\n"
+        page.open(CLOSED.replace("://", f"://operator:{TOKEN}@") + "#clients")
+        is_live(page)
+        first = "document.querySelector('[data-client]')"
+        page.eval(first + ".focus()")
+        chosen = page.eval(first + ".dataset.client")
+        focused = "document.activeElement.dataset.client"
+        # Sorting reorders the rows as an update does. One of the two directions moves the client.
+        places = set()
+        for _ in range(2):
+            page.eval("document.querySelector('#clients thead button').click()")
+            assert page.eval(focused) == chosen
+            places.add(page.eval("document.activeElement.closest('tr').rowIndex"))
+        assert len(places) == 2, places
+        # The other client does not inherit the focus.
+        page.click_and_answer(f"[data-client='{chosen}']", accept=True)
+        page.await_true(f"!document.querySelector(\"[data-client='{chosen}']\")")
+        assert page.eval(focused) is None
 
 
 def dark_and_light_themes_have_enough_contrast(browser):
@@ -465,12 +519,16 @@ def a_lost_daemon_is_shown_until_it_answers(browser):
             # The pause can itself be a problem, so the header may differ from before.
             the_header_shows_the_verdict(page)
 
+        segments = "document.querySelector('#requests-plot path.one').getAttribute('d').split('M').length"
+        before = page.eval(segments)
         os.kill(PID, signal.SIGSTOP)
         try:
             is_lost()
         finally:
             os.kill(PID, signal.SIGCONT)
         is_back()
+        # The stop interrupts the line.
+        page.await_true(f"{segments} > {before}")
         network = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
         page.call("Network.emulateNetworkConditions", offline=True, **network)
         is_lost()
@@ -491,15 +549,75 @@ def the_token_is_required(browser):
         assert page.eval("document.querySelector('#slow table') === null")
 
 
+@contextlib.contextmanager
+def own_server(page, *flags):
+    """Runs a server on the free ports."""
+    port, admin_port = FREE
+    command = [WORDS["larderd"], "-l", "127.0.0.1", "-p", port, "-t1", "-m8", "--admin", admin_port, *flags]
+    if os.geteuid() == 0:
+        command += ["-u", "root"]
+
+    def is_listening():
+        assert server.poll() is None, command
+        with socket.socket() as client:
+            return client.connect_ex(("127.0.0.1", int(admin_port))) == 0
+
+    with subprocess.Popen(command, env={}) as server:
+        try:
+            page.wait(is_listening, "the server")
+            yield server
+        finally:
+            server.kill()
+
+
+def an_open_page_follows_a_new_pair_and_a_new_token(browser):
+    port, admin_port = FREE
+    with browser.page() as page, tempfile.TemporaryDirectory() as directory, socket.socket() as peer:
+
+        def enter(token):
+            page.await_true("document.getElementById('live').textContent.startsWith('Token required since ')")
+            assert "Reload the page" in page.text("#live") and "systemctl" not in page.text("#live")
+            page.reload_with_password(token)
+            is_live(page)
+            assert not page.eval("document.getElementById('changes').hidden")
+
+        with own_server(page):
+            page.open(f"http://127.0.0.1:{admin_port}/")
+            is_live(page)
+        # The peer never listens.
+        peer.bind(("127.0.0.2", 0))
+        with own_server(page, f"--pair=127.0.0.1:{port},127.0.0.2:{peer.getsockname()[1]}", "--advertise=127.0.0.1"):
+            page.await_true("document.getElementById('pair')?.innerText.includes('primary')")
+            is_live(page)
+        page.hold_password_dialogs()
+        file = pathlib.Path(directory, "token")
+        file.write_text(TOKEN)
+        with own_server(page, f"--admin-token-file={file}") as server:
+            enter(TOKEN)
+            file.write_text(TOKEN + "-2")
+            server.send_signal(signal.SIGHUP)
+            enter(TOKEN + "-2")
+        # Only the reloads have asked. The timeout of the script's requests would close their dialogs.
+        assert len(page.events("Fetch.authRequired")) == 2
+
+
+def shows_link_to_changes(page):
+    """Whether the link "Change the limit now" would be visible in a fix."""
+    link = "Object.assign(document.createElement('a'), {href: '#changes'})"
+    return page.eval(f"document.getElementById('main').appendChild({link}).checkVisibility()")
+
+
 def changes_are_offered_only_with_the_token(browser):
     with browser.page() as page:
         page.open(OPEN)
         is_live(page)
         assert page.eval("document.getElementById('changes').hidden")
+        assert not shows_link_to_changes(page)
     with browser.page() as page:
         page.open(CLOSED.replace("://", f"://operator:{TOKEN}@"))
         is_live(page)
         # Advice links to it.
+        assert shows_link_to_changes(page)
         page.eval("location.hash = '#changes'")
         page.await_true("document.querySelector('[name=megabytes]').offsetWidth > 0")
         assert page.eval("document.querySelector('[name=megabytes]').value") == "64"
@@ -601,7 +719,7 @@ def a_column_can_disappear_while_the_table_is_sorted_by_it(browser):
         page.open(OPEN)
         is_live(page)
         show(page, "memory")
-        head = "document.querySelector('[data-table=memory] [data-figure=age]')"
+        head = "document.querySelector('[data-table=slabs] [data-figure=age]')"
         page.eval(head + ".firstChild.click()")
         assert page.eval(head + ".ariaSort") == "descending"
         # Without items, no class has an age.
@@ -629,6 +747,8 @@ CASES = [
     changes_are_offered_only_with_the_token,
     a_prefix_is_deleted_as_it_was_typed,
     keys_can_be_looked_up,
+    the_focus_follows_its_client,
+    an_open_page_follows_a_new_pair_and_a_new_token,
     the_page_works_over_tls,
     a_new_server_fills_its_charts,
     # From here on, the first server has a problem.

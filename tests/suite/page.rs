@@ -7,6 +7,7 @@ use crate::admin::{HttpResponse, admin_address, get, json, request, start, table
 use crate::support::cli::larder_ok;
 use crate::support::code_block::code_blocks;
 use crate::support::process::wait_until;
+use crate::support::server::{free_port, larderd};
 use crate::support::third_party::{needs, python, run};
 use crate::support::values::document;
 use crate::support::{Authority, Server, path_text, text_file};
@@ -73,6 +74,8 @@ fn the_page_works_in_a_browser() {
     command.arg(format!("token={TOKEN}"));
     command.arg(format!("port={}", server.address().port()));
     command.arg(format!("pid={}", server.pid()));
+    command.arg(format!("larderd={}", larderd().display()));
+    command.arg(format!("free={},{}", free_port(), free_port()));
     let (code, text) = run(&mut command, "");
     assert!(code == Some(0) && text.contains("passed: all"), "{text}");
 }
@@ -266,7 +269,7 @@ fn a_key_lookup_is_no_access_and_shows_the_value_with_the_token_only() {
     for absent in ["b", "", "%", "base64:x", &"x".repeat(300)] {
         let found = look_up(absent);
         assert!(found.contains("No item has this key."), "{absent}: {found}");
-        assert!(value(&found).is_none() && table(&found, "item").is_empty());
+        assert!(value(&found).is_none() && !found.contains("<h2"), "{found}");
     }
     let path = "/api/v1/page?key=page%3A%2Fa%25b";
     let refused = get(with_token.address, path);
@@ -295,7 +298,7 @@ fn a_key_lookup_is_no_access_and_shows_the_value_with_the_token_only() {
     let shown = format!("Authorization: Bearer {TOKEN}\r\n");
     let refused = request(hidden.address, "GET", "/api/v1/page?key=a", &shown).body;
     assert!(refused.contains("Keys are not shown"), "{refused}");
-    assert!(value(&refused).is_none() && table(&refused, "item").is_empty());
+    assert!(value(&refused).is_none() && !refused.contains("<table"));
 }
 
 /// Any process of the host reaches the listener.

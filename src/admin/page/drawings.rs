@@ -8,7 +8,7 @@ pub(super) fn sparkline(points: &[f64]) -> String {
     let known = points.iter().copied().filter(|point| point.is_finite());
     let top = known.fold(0.0, f64::max);
     let first = 60_usize.saturating_sub(points.len().saturating_sub(1));
-    let height = |point: f64| if top > 0.0 { point / top } else { 0.0 };
+    let height = |point: f64| if top > 0.0 { point / top } else { point };
     let points = points.iter().enumerate();
     let path = path(points.map(|(index, &point)| (first + index, height(point))));
     format!(
@@ -176,6 +176,7 @@ mod tests {
         };
         assert_eq!(spark(&[]), "");
         assert_eq!(spark(&[0.0, 0.0]), "M59 19.0L60 19.0");
+        assert_eq!(spark(&[0.0, f64::NAN, 0.0]), "M58 19.0M60 19.0");
         assert_eq!(spark(&[5.0, 10.0]), "M59 10.0L60 1.0");
         assert!(spark(&[1.0; 60]).starts_with("M1 1.0"));
         let gap = [1.0, f64::NAN, 1.0, 0.5];

@@ -33,10 +33,14 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
             Fetched::Miss(_) => None,
         })
     });
-    let (report, value) = found.unwrap_or_else(|| match are_keys_shown {
-        true => (Report::default(), ShownValue::Note("No item has this key.")),
-        false => (Report::default(), ShownValue::Note(KEYS_NOT_SHOWN)),
-    });
+    let Some((report, value)) = found else {
+        let note = if are_keys_shown {
+            "No item has this key."
+        } else {
+            KEYS_NOT_SHOWN
+        };
+        return result(note, "");
+    };
     let html = |value: &[u8]| format!("<pre id=\"value\">\n{}</pre>", Escaped(&value_text(value)));
     let (note, value) = match value {
         ShownValue::Note(note) => (note, String::new()),
@@ -47,7 +51,11 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
         },
     };
     let section = Section::new(&lists::ITEM, &report, &report.rows(""), now.unix_s);
-    format!(r#"<div id="found"><p class="note" role="status">{note}</p>{section}{value}</div>"#)
+    result(note, &format!("{section}{value}"))
+}
+
+fn result(note: &str, item_html: &str) -> String {
+    format!(r#"<div id="found"><p class="note" role="status">{note}</p>{item_html}</div>"#)
 }
 
 /// What to show for an item's value.

@@ -107,6 +107,8 @@ pub(super) fn live(state: &AdminState, now: Now, stuck: &[String]) -> Vec<PagePa
         ("nodes", nodes::summary(&cluster)),
         ("notes", checkup.note_link()),
         ("about", about(state, now)),
+        // Empty without `--pair`. A restart under an open page can add or remove that option.
+        ("pair", pair::summary(state.shared.pair_status().as_ref())),
         ("current", current_settings(state)),
         part(&checkup.problem_section()),
         part(&checkup.note_section()),
@@ -114,9 +116,6 @@ pub(super) fn live(state: &AdminState, now: Now, stuck: &[String]) -> Vec<PagePa
     ];
     parts.extend(tiles::tiles(&state.shared, &checkup));
     parts.extend(sections::live(&state.shared, now).iter().map(part));
-    if state.is_pair_member() {
-        parts.push(("pair", pair::summary(state.shared.pair_status().as_ref())));
-    }
     parts
 }
 

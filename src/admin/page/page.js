@@ -8,6 +8,11 @@
   const INSIGHT_PAUSE_MS = 10000;
   const PATIENCE_MS = 5000;
   const SPAN_MIN_S = 20;
+  // How long a legend shows the last value of a series that has no newer one. The tiles also cover a minute.
+  const RECENT_S = 60;
+  const TOKEN_REQUIRED = 'token required';
+  // With this header, a wrong token does not open the browser's password dialog, which the timeout would close again.
+  const SCRIPT_HEADER = ['X-Requested-With', 'XMLHttpRequest'];
   const NONE = '-';
   const BASE64_MARK = 'base64:';
   const COLOURS = ['one', 'two', 'three'];
@@ -150,7 +155,16 @@
     const now = part.cloneNode(true);
     enable(now);
     now.querySelectorAll('table').forEach(arrange);
-    merge(find(part.id), now);
+    const shown = find(part.id);
+    const focused = document.activeElement;
+    const control = shown.contains(focused.closest('table')) ? focused.cloneNode(true) : null;
+    merge(shown, now);
+    // Rows are merged by position, so the focused control may now act on another client or key.
+    if (control && !control.isEqualNode(document.activeElement)) {
+      focused.blur();
+      const controls = [...shown.querySelectorAll('a, button')];
+      controls.find((other) => other.isEqualNode(control))?.focus({ preventScroll: true });
+    }
   }
 
   // Controls that need this script are disabled until it runs.
@@ -226,7 +240,8 @@
     try {
       await showParts('?key=' + encodeURIComponent(find('lookup').elements.key.value));
     } catch (error) {
-      setText(find('found'), `Failed: ${error.message}.`);
+      find('found').replaceChildren();
+      showResult(`Failed: ${error.message}.`);
     }
   }
 
@@ -334,7 +349,9 @@
     setText(chart.querySelector('h2'), title);
     const legend = chart.querySelector('.legend').cloneNode();
     Object.keys(figures).forEach((label, index) => {
-      const value = lines[index][at] ?? null;
+      // Latency is sampled, so the newest point often has no value even under steady traffic.
+      const recent = lines[index].findLast((value, point) => value !== null && end - time[point] < RECENT_S);
+      const value = (state.cursor === null ? recent : lines[index][at]) ?? null;
       legend.append(legendEntry(COLOURS[index], `${label} ${value === null ? NONE : form(value)}`));
     });
     if (state.cursor !== null && at >= 0) {
@@ -388,12 +405,17 @@
     return parts;
   }
 
-  // A gap in the data interrupts the line. A single value is a dot.
+  // Missing points interrupt the line, because the daemon was not running. Points without a value, which are normal for
+  // a sampled series, do so only if there are many. A single value is a dot.
   function path(time, values, x, y) {
     let words = '';
     let before = null;
-    const gapS = state.past ? Math.max(3 * state.past.intervalS, state.past.spanS / 60) : 0;
+    const stopS = state.past ? 3 * state.past.intervalS : 0;
+    const gapS = state.past ? Math.max(stopS, state.past.spanS / 60) : 0;
     values.forEach((value, index) => {
+      if (index > 0 && time[index] - time[index - 1] > stopS) {
+        before = null;
+      }
       if (value === null) {
         return;
       }
@@ -449,11 +471,16 @@
 
   // Requests.
 
-  async function request(path) {
+  function send(method, path) {
     // Drops a user name and password in the address, which fetch rejects.
-    const answer = await fetch(new URL(path, location.origin), {
-      cache: 'no-store', credentials: 'same-origin', signal: AbortSignal.timeout(PATIENCE_MS),
+    return fetch(new URL(path, location.origin), {
+      method, headers: [SCRIPT_HEADER], cache: 'no-store', credentials: 'same-origin',
+      signal: AbortSignal.timeout(PATIENCE_MS),
     }).catch(fail);
+  }
+
+  async function request(path) {
+    const answer = await send('GET', path);
     return checked(answer.status, () => answer.json().catch(fail));
   }
 
@@ -464,7 +491,7 @@
 
   function checked(status, body) {
     if (status !== 200) {
-      throw new Error(status === 401 ? 'token required' : `HTTP status ${status}`);
+      throw new Error(status === 401 ? TOKEN_REQUIRED : `HTTP status ${status}`);
     }
     return body();
   }
@@ -473,6 +500,7 @@
   async function requestDocument(path) {
     const call = new XMLHttpRequest();
     call.open('GET', new URL(path, location.origin));
+    call.setRequestHeader(...SCRIPT_HEADER);
     Object.assign(call, { responseType: 'document', timeout: PATIENCE_MS });
     await new Promise((done, failed) => {
       call.onload = done;
@@ -578,11 +606,10 @@
   }
 
   async function post(path) {
+    // The change may delete the item of the last lookup.
+    find('found').replaceChildren();
     try {
-      const answer = await fetch(new URL('/api/v1/' + path, location.origin), {
-        method: 'POST', cache: 'no-store', credentials: 'same-origin',
-        signal: AbortSignal.timeout(PATIENCE_MS),
-      }).catch(fail);
+      const answer = await send('POST', '/api/v1/' + path);
       const words = (await answer.text().catch(fail)).trim();
       showResult(answer.ok ? `Done: ${words}.` : `Failed: ${words}.`);
     } catch (error) {
@@ -604,8 +631,10 @@
       return;
     }
     const words = problem[0].toUpperCase() + problem.slice(1);
-    const since = `${words} since ${clock(state.updated, true)}. Retrying.`;
-    setText(find('live'), `${since} On its host, systemctl status larderd shows the reason.`);
+    const advice = problem === TOKEN_REQUIRED
+      ? 'Reload the page, and enter the new token as the password.'
+      : 'Retrying. On its host, systemctl status larderd shows the reason.';
+    setText(find('live'), `${words} since ${clock(state.updated, true)}. ${advice}`);
     document.title = `${words} - ${title}`;
   }
 

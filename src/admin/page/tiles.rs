@@ -16,6 +16,9 @@ use crate::stats::history::HistoryFigure::{
 };
 use crate::stats::history::{History, Point, Span};
 
+/// A longer interval between two points means that the daemon was stopped. The script's charts use the same limit.
+const INTERVAL_S_MAX: i64 = 3;
+
 /// The content of a tile.
 struct Reading {
     tile: Tile,
@@ -65,7 +68,8 @@ fn content(reading: &Reading, severity: Severity, minute: &[&Point]) -> String {
         Severity::Fine | Severity::Note => String::new(),
         _ => format!(" <em>{} {}</em>", symbol(severity), severity.name()),
     };
-    let trend: Vec<f64> = minute.iter().copied().map(reading.trend).collect();
+    let points = minute.iter().map(|it| (it.unix_s, (reading.trend)(it)));
+    let trend = with_gaps(points);
     format!(
         r#"<span class="name">{}{mark}</span><span class="figure"><b>{number}</b> <i>{}</i></span><span class="note">{}</span>{}"#,
         reading.label,
@@ -73,6 +77,21 @@ fn content(reading: &Reading, severity: Severity, minute: &[&Point]) -> String {
         with_micro_sign(&reading.caption),
         sparkline(&trend),
     )
+}
+
+/// The values of a series of times and values, with NaN for each second of a stop, which interrupts the sparkline.
+fn with_gaps(points: impl Iterator<Item = (i64, f64)>) -> Vec<f64> {
+    let mut values = Vec::new();
+    let mut last_unix_s = None;
+    for (unix_s, value) in points {
+        if let Some(last_unix_s) = last_unix_s.replace(unix_s)
+            && unix_s - last_unix_s > INTERVAL_S_MAX
+        {
+            values.extend((last_unix_s + 1..unix_s).map(|_| f64::NAN));
+        }
+        values.push(value);
+    }
+    values
 }
 
 fn signals(history: &History, minute: &[&Point]) -> [Reading; 4] {
@@ -195,4 +214,15 @@ fn latencies_us(history: &History) -> Vec<f64> {
     let points = history.points(Span::Hour, 0).rev().take(6);
     let values = points.map(|point| point.of(GetP99));
     values.filter(|us| us.is_finite()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_is_a_gap_but_a_late_point_is_not() {
+        let values = with_gaps([(10, 1.0), (12, 2.0), (16, 3.0)].into_iter());
+        assert_eq!(format!("{values:?}"), "[1.0, 2.0, NaN, NaN, NaN, 3.0]");
+    }
 }
