@@ -444,7 +444,7 @@ pub(crate) const PAIR: List = List {
 // The remaining lists are only displayed on the admin page.
 
 pub(crate) const SLAB_CLASSES: List = List {
-    id: "memory",
+    id: "slabs",
     title: "Memory by slab class",
     empty: "No items.",
     row: "class",

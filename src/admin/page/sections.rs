@@ -26,12 +26,6 @@ const CLIENT_COUNT_MAX: usize = 50;
 /// Number of slab class colours defined in the style sheet.
 const CLASS_COLOURS: usize = 6;
 
-/// The ID `memory` belongs to the top of the Memory view, where the navigation must put the keyboard focus.
-const SLAB_CLASSES: List = List {
-    id: "slabs",
-    ..lists::SLAB_CLASSES
-};
-
 pub(super) const KEYS_NOT_SHOWN: &str = "Keys are not shown: -X is set, or access to the cache is restricted and --admin-token-file is not set.";
 
 /// Sections that are updated every second.
@@ -163,7 +157,7 @@ fn memory(shared: &Shared, now: Now) -> Section {
             size(store.memory_limit),
         ),
         drawing: memory_map(&map),
-        ..section(&SLAB_CLASSES, &classes, "", now)
+        ..section(&lists::SLAB_CLASSES, &classes, "", now)
     }
 }
 

@@ -132,6 +132,22 @@ fn kill(node: &mut Member) {
 }
 
 #[test]
+fn all_clients_get_one_list_before_the_first_join() {
+    needs!("haproxy");
+    let nodes = [(); 3].map(|()| start_node());
+    let endpoint = Endpoint::start(nodes.each_ref());
+    let is_checked = wait_until(|| endpoint.log().matches(" is DOWN").count() >= 3);
+    assert!(is_checked, "{}", endpoint.log());
+    for _ in 0..3 {
+        let mut client = Client::tcp(endpoint.address);
+        client.command("config get cluster");
+        let _version = client.line();
+        let (list, port) = (client.line(), nodes[0].address.port());
+        assert!(list.trim().ends_with(&format!("|{port}")), "{list}");
+    }
+}
+
+#[test]
 fn django_serves_the_keys_of_the_other_nodes_when_the_first_is_killed_and_removed() {
     needs!("haproxy", "Python clients");
     let [mut one, two, three] = start_cluster();
