@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-use super::tcp_probe::{Probe, probe_all};
+use super::tcp_probe::{Probe, Responder, probe_all};
 use crate::cluster::replication::{CopyState, CopyStatus};
 use crate::cluster::{Node, NodeHealth, NodeState};
 use crate::config::Config;
@@ -26,6 +26,11 @@ const ADDRESS_COUNT_MAX: usize = 2;
 
 /// Minimum time between two probes of a node.
 const PROBE_INTERVAL: Duration = Duration::from_millis(700);
+
+/// Seconds between two probes of a peer's process: a minimum, and a time for each peer. The peer counts these probes as
+/// connections, so all nodes together send it at most one in two seconds.
+const PROCESS_INTERVAL_MIN_S: u32 = 5;
+const PROCESS_INTERVAL_PER_PEER_S: u32 = 2;
 
 /// How long the addresses of a name are cached.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
@@ -91,11 +96,27 @@ struct Peer {
     outcome: Option<Probe>,
     since_unix_s: i64,
     probed_at: Option<Instant>,
+    /// The uptime at the last probe of the process, or else at the first probe.
+    process_probed_s: Option<u32>,
     addresses: Option<Vec<SocketAddr>>,
     resolved_at: Option<Instant>,
 }
 
 impl Peer {
+    /// Chooses the next probe. Only its process can show that a hung peer has recovered.
+    fn next_responder(&mut self, interval_s: u32, now_s: u32) -> Responder {
+        let probed_s = self.process_probed_s.get_or_insert(now_s);
+        let is_listening = self.outcome == Some(Probe::Listening);
+        if is_listening && now_s.saturating_sub(*probed_s) >= interval_s
+            || self.outcome == Some(Probe::Hung)
+        {
+            *probed_s = now_s;
+            Responder::Process
+        } else {
+            Responder::Kernel
+        }
+    }
+
     fn health(&self) -> NodeHealth {
         match self.outcome {
             None => NodeHealth::Unknown,
@@ -145,7 +166,7 @@ impl Reachability {
                 None => unknown.push(node),
             }
         }
-        outcomes.extend(self.probe(policy, unknown));
+        outcomes.extend(self.probe(policy, unknown, shared.clock.now().uptime_s));
         let now_unix_s = shared.clock.now().unix_s;
         for (node, outcome) in outcomes {
             self.record(&node, outcome, now_unix_s);
@@ -166,7 +187,9 @@ impl Reachability {
     }
 
     /// Returns the best outcome among the addresses of each node.
-    fn probe(&mut self, policy: ProbePolicy, nodes: Vec<Node>) -> Vec<(Node, Probe)> {
+    fn probe(&mut self, policy: ProbePolicy, nodes: Vec<Node>, now_s: u32) -> Vec<(Node, Probe)> {
+        let peer_count = u32::try_from(self.peers.len()).expect("the node list is bounded");
+        let interval_s = PROCESS_INTERVAL_MIN_S.max(peer_count * PROCESS_INTERVAL_PER_PEER_S);
         let mut outcomes = Vec::new();
         let mut owners = Vec::new();
         let mut addresses = Vec::new();
@@ -180,9 +203,10 @@ impl Reachability {
                 peer.addresses = policy.addresses(&node).or(peer.addresses.take());
                 peer.resolved_at = Some(Instant::now());
             }
+            let responder = peer.next_responder(interval_s, now_s);
             for address in peer.addresses.iter().flatten() {
                 owners.push(outcomes.len());
-                addresses.push(*address);
+                addresses.push((*address, responder));
             }
             let outcome = peer
                 .addresses
@@ -205,7 +229,7 @@ impl Reachability {
             Probe::Unresolved | Probe::NoRoute | Probe::TimedOut | Probe::Unresponsive => {
                 self.has_reached_any
             }
-            Probe::Refused | Probe::Listening => true,
+            Probe::Refused | Probe::Hung | Probe::Listening => true,
         };
         if !is_conclusive {
             return;
@@ -354,6 +378,21 @@ mod tests {
         ] {
             reachability.record(&nodes[index], outcome, 1);
             assert_eq!(reachability.peers[&nodes[index]].health(), health);
+        }
+    }
+
+    #[test]
+    fn the_process_of_a_peer_is_probed_seldom_unless_it_hangs() {
+        let mut peer = Peer::default();
+        for (outcome, now_s, responder) in [
+            (Probe::Listening, 1, Responder::Kernel),
+            (Probe::Listening, 6, Responder::Process),
+            (Probe::Listening, 10, Responder::Kernel),
+            (Probe::Hung, 10, Responder::Process),
+            (Probe::Refused, 20, Responder::Kernel),
+        ] {
+            peer.outcome = Some(outcome);
+            assert_eq!(peer.next_responder(5, now_s), responder, "{now_s}");
         }
     }
 
