@@ -98,6 +98,30 @@ fn follows_malformed(failures: &FailureMetrics, unknown: &KindMetrics) -> bool {
         })
 }
 
+/// Names the unknown commands that have no diagnosis of their own, as text to append to that of `kind`. They may just
+/// as well be a second mistake of the same client.
+fn unknown_commands_beside(failures: &FailureMetrics, kind: &KindMetrics) -> String {
+    match failures.of(FailureKind::UnknownCommand) {
+        Some(unknown)
+            if kind.kind == FailureKind::Malformed && follows_malformed(failures, unknown) =>
+        {
+            let failed = if kind.short_count > 0 {
+                unknown.short_count
+            } else {
+                unknown.count
+            };
+            if failed == 0 {
+                return String::new();
+            }
+            format!(
+                "; also unknown commands ({}), which may be the values of malformed requests",
+                count(failed)
+            )
+        }
+        _ => String::new(),
+    }
+}
+
 /// Whether a kind gets a diagnosis of its own. Routine timeouts and the consequences of another kind do not.
 fn is_reported(metrics: &ServerMetrics, failures: &FailureMetrics, kind: &KindMetrics) -> bool {
     match kind.kind {
@@ -208,19 +232,23 @@ fn report_kind(
     out: &mut Diagnoses<'_>,
 ) {
     let texts = texts(kind.kind);
-    let seen = describe(metrics, failures, kind);
+    let seen = describe(metrics, failures, kind) + &unknown_commands_beside(failures, kind);
     let (meaning, fix) = kind.cause.map_or((texts.meaning, texts.fix), explain);
     out.add(severity, seen, meaning, fix);
 }
 
 /// Sums up several kinds with a few failures each, such as the typos of a telnet session.
 fn report_occasional(failures: &FailureMetrics, kinds: &[&KindMetrics], out: &mut Diagnoses<'_>) {
+    let unknown: String = kinds
+        .iter()
+        .map(|it| unknown_commands_beside(failures, it))
+        .collect();
     let kinds = kinds
         .iter()
         .map(|it| format!("{} ({})", texts(it.kind).what, it.count));
     let kinds = kinds.collect::<Vec<_>>().join(", ");
     let period = duration_words(failures.long.period_s.max(1));
-    report! { out, Note; "occasional failures in the last {period}: {kinds}";
+    report! { out, Note; "occasional failures in the last {period}: {kinds}{unknown}";
     "clients got an error or had to reconnect"; "if they recur, find the clients with `larder stats failures`" }
 }
 
@@ -382,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_after_a_malformed_request_is_not_reported_as_an_unknown_command() {
+    fn unknown_commands_that_may_be_the_values_of_malformed_requests_are_named_with_those() {
         let with_unknown = |host, count| {
             let malformed = kind(FailureKind::Malformed, "192.0.2.7", 100, 60);
             reported(
@@ -396,6 +424,14 @@ mod tests {
         let found = with_unknown("192.0.2.7", 100);
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].1.starts_with("malformed requests"), "{found:?}");
+        assert!(found[0].1.contains("unknown commands (100)"), "{found:?}");
+        let typos = [
+            FailureKind::Malformed,
+            FailureKind::UnknownCommand,
+            FailureKind::NonNumeric,
+        ];
+        let found = reported(typos.map(|typo| kind(typo, "192.0.2.7", 2, 10)).into(), 0);
+        assert!(found[0].1.contains("unknown commands (2)"), "{found:?}");
         assert_eq!(with_unknown("192.0.2.8", 100).len(), 2);
         assert_eq!(with_unknown("192.0.2.7", 5000).len(), 2);
     }
