@@ -77,6 +77,8 @@ pub(super) enum Goal {
     StopEvictions,
     CorrectExpiry,
     ReleaseMemory,
+    /// The peer of a pair has just gone, as in any restart.
+    AwaitPeer,
 }
 
 #[derive(Clone, Debug, Default)]

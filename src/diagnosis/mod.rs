@@ -126,6 +126,11 @@ impl Diagnosis {
         }
     }
 
+    /// Whether this says that a pair has just lost a node. That is only a note, but no verdict may pass over it.
+    pub(crate) fn is_missing_peer(&self) -> bool {
+        self.fix.goal == Some(Goal::AwaitPeer)
+    }
+
     const fn rank(&self) -> Rank {
         match (self.severity, self.topic) {
             (Severity::Fine, _) => Rank::Fine,

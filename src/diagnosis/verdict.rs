@@ -62,6 +62,9 @@ pub(crate) fn verdict(diagnoses: &[Diagnosis]) -> Verdict {
     let silenced = checks(diagnoses, |it| it.silenced.is_some());
     let mut parts = vec![match problems.as_slice() {
         [] if !silenced.is_empty() => "no other problems found".to_owned(),
+        [] if diagnoses.iter().any(Diagnosis::is_missing_peer) => {
+            "no failover until the peer is back; no other problems found".to_owned()
+        }
         [] => "no problems found".to_owned(),
         [check] => format!("the check `{check}` failed"),
         all => format!("{} checks failed: {}", all.len(), all.join(", ")),

@@ -75,6 +75,9 @@ impl Checkup {
         let warnings = counted(warning_count, "warning");
         let (severity, text) = match (critical_count, warning_count, phase) {
             (0, 0, Phase::Ready) => match VerdictState::of(&self.0) {
+                _ if self.0.iter().any(Diagnosis::is_missing_peer) => {
+                    (Severity::Note, "No failover".to_owned())
+                }
                 VerdictState::Fine => (Severity::Fine, "No problems".to_owned()),
                 VerdictState::Silenced => (Severity::Note, "Only silenced problems".to_owned()),
                 _ => (Severity::Note, "Not fully checked".to_owned()),

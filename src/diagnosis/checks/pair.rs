@@ -10,7 +10,7 @@ use super::replication::names_credential;
 use crate::cluster::replication::{AdminReach, CopyState, PairRole, Refusal};
 use crate::diagnosis::Severity::{Note, Warning};
 use crate::diagnosis::fix::FixSetting::{ItemSize, Memory};
-use crate::diagnosis::fix::fix;
+use crate::diagnosis::fix::{Fix, Goal, fix};
 use crate::diagnosis::metrics::pair::{MemberMetrics, PairMetrics};
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_words, size};
@@ -131,7 +131,7 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         }
         PairRole::Primary if is_routine => {
             report! { out, Note; "no contact with the standby {peer} for {time}{cause}"; "this is normal while it starts or restarts";
-            "wait until `larder cluster nodes` shows the standby as current before you restart the primary" }
+            Fix::from("wait until `larder cluster nodes` shows the standby as current before you restart the primary").with_goal(Goal::AwaitPeer) }
         }
         PairRole::Primary => {
             report! { out, Warning; "no contact with the standby {peer} for {time}{cause}"; "there is no failover until the standby is back";
@@ -139,7 +139,7 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         }
         PairRole::Standby if is_routine => {
             report! { out, Note; "no contact with the primary {peer} for {time}{cause}"; "this is normal while it starts or restarts";
-            format!("wait for the primary. If the standby has to restart first, {save}, because a restart drops the replicas") }
+            Fix::from(format!("wait for the primary. If the standby has to restart first, {save}, because a restart drops the replicas")).with_goal(Goal::AwaitPeer) }
         }
         PairRole::Standby => {
             report! { out, Warning; "no contact with the primary {peer} for {time}{cause}"; "if the primary is down, only the standby has the items, and a restart drops its replicas";
