@@ -368,8 +368,8 @@ groups:
           severity: warning
           rule: copies
         annotations:
-          summary: "Clients of {{ $labels.instance }} do not use the hashing scheme that --copies names"
-          description: "Replicas are not on the nodes that clients fail over to, so a node failure would cause misses. Give clients the node names of `larder cluster nodes`, without weights. If they have those, run `larder cluster clean --dry-run` to detect their hashing scheme, and set it in --copies on all nodes."
+          summary: "Clients of {{ $labels.instance }} write keys that belong on another node; `larder doctor` names the likely cause"
+          description: "These keys are not on their primary, so a node failure can cause misses. Make sure that clients can reach every node, and have the node names of `larder cluster nodes`, without weights. If so, run `larder cluster clean --dry-run` to detect their hashing scheme, and set it in --copies on all nodes."
 
       - alert: LarderCopiesUnmatched
         expr: larder_copies_unmatched_rules > 0

@@ -105,6 +105,8 @@ pub struct MisroutingClient {
     pub percent: u32,
     /// The hashing scheme of the other hosts.
     pub scheme: Client,
+    /// The node on which all those keys belong, if this node has other peers too. The host may be unable to reach it.
+    pub failover_from: Option<Node>,
 }
 
 /// A sampled read, reduced to hashes.
@@ -113,13 +115,14 @@ struct Observation {
     /// `None` for a key without a prefix.
     prefix: Option<u64>,
     key: u64,
-    /// Whether each scheme of [`Client::ALL`] maps the key to this node.
-    is_local: [bool; SCHEME_COUNT],
+    /// For each scheme of [`Client::ALL`], the index of the key's node if that is not this one.
+    foreign_owners: [Option<u16>; SCHEME_COUNT],
     uptime_s: u32,
 }
 
 /// The recent sampled reads of one node, for one node list.
 pub struct RoutingWindow {
+    nodes: Vec<Node>,
     placements: Vec<Placement>,
     own_index: usize,
     delimiter: u8,
@@ -132,6 +135,7 @@ impl RoutingWindow {
     pub fn new(nodes: &[Node], own_index: usize, unhashed: &[Vec<u8>], delimiter: u8) -> Self {
         let placement = |client: &Client| Placement::new(*client, nodes, unhashed);
         Self {
+            nodes: nodes.to_vec(),
             placements: Client::ALL.iter().map(placement).collect(),
             own_index,
             delimiter,
@@ -144,13 +148,15 @@ impl RoutingWindow {
         if self.observations.len() == WINDOW_COUNT_MAX {
             self.observations.pop_front();
         }
-        let is_local =
-            |scheme: usize| self.placements[scheme].owner(&read.key) == Some(self.own_index);
+        let foreign_owner = |scheme: usize| {
+            let owner = self.placements[scheme].owner(&read.key);
+            u16::try_from(owner.filter(|owner| *owner != self.own_index)?).ok()
+        };
         let prefix = prefix_of(&read.key, self.delimiter);
         let observation = Observation {
             prefix: prefix.map(|prefix| self.hasher.hash_one(prefix)),
             key: self.hasher.hash_one(&read.key),
-            is_local: std::array::from_fn(is_local),
+            foreign_owners: std::array::from_fn(foreign_owner),
             uptime_s: read.uptime_s,
             host: read.host,
         };
@@ -181,7 +187,7 @@ impl RoutingWindow {
             } else {
                 SHARED_COUNT_MIN
             };
-            found.extend(compare_hosts(keys, shared_min, now_s));
+            found.extend(compare_hosts(keys, &self.nodes, shared_min, now_s));
         }
         found.sort_by_key(|client| (client.host.clone(), Reverse(client.keys)));
         found.dedup_by(|one, other| one.host == other.host);
@@ -211,8 +217,8 @@ struct Tally {
 impl Tally {
     fn add(&mut self, seen: &Observation) {
         self.keys += 1;
-        for (foreign, is_local) in self.foreign.iter_mut().zip(seen.is_local) {
-            *foreign += u32::from(!is_local);
+        for (foreign, owner) in self.foreign.iter_mut().zip(seen.foreign_owners) {
+            *foreign += u32::from(owner.is_some());
         }
     }
 
@@ -240,7 +246,12 @@ struct HostKeys {
     exclusive: Tally,
 }
 
-fn compare_hosts(keys: &KeySpace<'_>, shared_min: u32, now_s: u32) -> Vec<MisroutingClient> {
+fn compare_hosts(
+    keys: &KeySpace<'_>,
+    nodes: &[Node],
+    shared_min: u32,
+    now_s: u32,
+) -> Vec<MisroutingClient> {
     let mut total = Tally::default();
     let mut hosts: BTreeMap<&str, HostKeys> = BTreeMap::new();
     for readers in keys.values() {
@@ -270,12 +281,18 @@ fn compare_hosts(keys: &KeySpace<'_>, shared_min: u32, now_s: u32) -> Vec<Misrou
         let others = total.without(&host.exclusive);
         let scheme = contradicted_scheme(&host.recent, &others)
             .or_else(|| contradicted_scheme(&host.recent, &best?))?;
+        let reads = keys.values().filter_map(|readers| readers.get(name));
+        let recent = reads.filter(|seen| now_s.saturating_sub(seen.uptime_s) < RECENT_S);
+        let mut owners = recent.filter_map(|seen| seen.foreign_owners[scheme]);
+        let first = owners.next()?;
+        let is_failover = nodes.len() > 2 && owners.all(|owner| owner == first);
         let keys = host.recent.foreign[scheme];
         Some(MisroutingClient {
             host: (*name).to_owned(),
             keys,
             percent: keys * 100 / host.recent.keys,
             scheme: Client::ALL[scheme],
+            failover_from: is_failover.then(|| nodes[usize::from(first)].clone()),
         })
     };
     hosts.iter().filter_map(judge).collect()
@@ -379,6 +396,23 @@ mod tests {
                 assert_eq!(simulation.run(50, &hosts), ["host2"]);
                 assert_eq!(simulation.run(60, &dalli_hosts(prefix)), [""; 0]);
             }
+        }
+    }
+
+    #[test]
+    fn a_host_that_avoids_one_node_is_told_from_one_that_hashes_differently() {
+        for (wrong, avoided) in [
+            (route(Client::Pymemcache, 2), nodes(3).pop()),
+            (route(Client::Gomemcache, 3), None),
+        ] {
+            let mut hosts: Vec<_> = (0..4)
+                .map(|_| ("user:", route(Client::Pymemcache, 3)))
+                .collect();
+            hosts[2].1 = wrong;
+            let mut simulation = Simulation::new();
+            assert_eq!(simulation.run(300, &hosts), ["host2"]);
+            let found = simulation.window.misrouting_clients(simulation.now_s);
+            assert_eq!(found[0].failover_from, avoided);
         }
     }
 

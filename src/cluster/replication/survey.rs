@@ -2,6 +2,7 @@
 //! and show whether a rule names the client library that is really in use. The same pass fits the histories of
 //! deletions into the memory budget.
 
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use super::Replication;
 use super::items::Items;
 use super::routing::{LinkId, Role};
 use super::topology::{Links, Topology};
+use crate::Node;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -22,13 +24,25 @@ const WINDOW: u64 = 4000;
 const MISPLACED_COUNT_MIN: u64 = 20;
 const MISPLACED_PERCENT_MIN: u64 = 2;
 
+/// Misplaced writes look like a failover if this share of them is for keys that this node replicates for one peer.
+const FAILOVER_PERCENT_MIN: u64 = 95;
+
+/// Misplaced writes are forgotten once there have been none for this long, among enough writes to expect this many.
+const CORRECTED_TIME: Duration = Duration::from_secs(30);
+const CORRECTED_COUNT_MIN: u64 = 10;
+
 /// The writes of clients on this node, for one rule.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct RuleWrites {
     pub(super) total: u64,
     /// Recent writes while all nodes were up, and those of them whose primary is another node.
     judged: u64,
     misplaced: u64,
+    /// The misplaced writes for which this node is the failover node, by their primary.
+    by_primary: HashMap<Node, u64>,
+    /// The time of the latest misplaced write, and the number of writes since.
+    misplaced_at: Duration,
+    correct_since: u64,
     /// Until this time, a failover explains writes of other nodes' keys.
     excused_until: Duration,
 }
@@ -41,12 +55,44 @@ impl RuleWrites {
         u8::try_from(percent).ok().filter(|_| is_wrong)
     }
 
-    fn judge(&mut self, count: u64, misplaced: u64) {
+    /// The peer from which clients seem to fail over, although it is up. A wrong hashing scheme would bring keys of all
+    /// peers, and also keys that have another failover node.
+    pub(super) fn failover_from(&self) -> Option<&Node> {
+        self.misplaced_percent()?;
+        let (primary, count) = self.by_primary.iter().max_by_key(|(_, count)| **count)?;
+        (count * 100 >= self.misplaced * FAILOVER_PERCENT_MIN).then_some(primary)
+    }
+
+    fn judge<'n>(
+        &mut self,
+        count: u64,
+        misplaced: u64,
+        by_primary: impl Iterator<Item = (&'n Node, u64)>,
+        now: Duration,
+    ) {
+        self.correct_since += count;
+        if misplaced > 0 {
+            self.misplaced_at = now;
+            self.correct_since = 0;
+        }
+        let expected = self.correct_since.min(WINDOW) * self.misplaced / self.judged.max(1);
+        if expected >= CORRECTED_COUNT_MIN && now >= self.misplaced_at + CORRECTED_TIME {
+            self.judged = 0;
+            self.misplaced = 0;
+            self.by_primary.clear();
+        }
         self.judged += count;
         self.misplaced += misplaced;
+        for (primary, count) in by_primary.filter(|(_, count)| *count > 0) {
+            *self.by_primary.entry(primary.clone()).or_default() += count;
+        }
         while self.judged > WINDOW {
             self.judged /= 2;
             self.misplaced /= 2;
+            self.by_primary.retain(|_, count| {
+                *count /= 2;
+                *count > 0
+            });
         }
     }
 }
@@ -110,7 +156,18 @@ impl<C: Clone + Default + Eq> Replication<C> {
         for (rule, writes) in survey.rules.iter_mut().enumerate() {
             // The counts of the first survey may be from the time without links.
             if now >= writes.excused_until && now > links.began + INTERVAL {
-                writes.judge(by_rule[rule], misplaced[rule]);
+                let peerings = links.routing.peerings().enumerate();
+                let by_primary =
+                    peerings
+                        .filter(|(_, (of, _))| *of == rule)
+                        .map(|(peering, (_, peer))| {
+                            let role = Role::Replica;
+                            (
+                                &topology.nodes[peer],
+                                by_link[LinkId { peering, role }.index()],
+                            )
+                        });
+                writes.judge(by_rule[rule], misplaced[rule], by_primary, now);
             }
         }
     }

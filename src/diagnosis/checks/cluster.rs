@@ -185,9 +185,20 @@ fn report_misrouting(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
         .map(|host| format!("{} ({} % on the wrong node)", host.address, host.percent))
         .collect();
     let hosts = list(&hosts, ", ");
+    let is_alike = |node: &&String| {
+        cluster
+            .misrouting
+            .iter()
+            .all(|host| host.failover_from.as_ref() == Some(node))
+    };
+    if let Some(node) = worst.failover_from.as_ref().filter(is_alike) {
+        return report! { out, Warning; "reads from {hosts} seem to be failing over from {node}";
+        "such a client misses what other clients store on that node, and can read stale values";
+        format!("check the firewall and the routes from that client to {node}, and that its node list has that node") };
+    }
     let scheme = &worst.scheme;
     report! { out, Warning; "reads from {hosts} do not match the node list";
-    "such a client probably has an outdated node list, a single node or another hashing scheme, so it misses what other clients store, and can read stale values";
+    "such a client probably has an outdated node list, a single node or another hashing scheme, or cannot reach a node, so it misses what other clients store, and can read stale values";
     format!("give it all nodes of `larder cluster nodes`, in that order, and the hashing scheme of the other clients ({scheme}); then restart it") }
 }
 
@@ -249,6 +260,17 @@ mod tests {
             diagnose(stats, |cluster| cluster.versions = vec![1]).severity,
             Note
         );
+    }
+
+    #[test]
+    fn a_host_that_avoids_one_node_is_not_blamed_on_its_hashing_scheme() {
+        let stats = "misrouting:0:address=192.0.2.7,misrouting:0:percent=33,misrouting:0:failover_from=c:11211";
+        let found = diagnose(stats, |_| ());
+        assert!(
+            found.seen.contains("failing over from c:11211"),
+            "{found:?}"
+        );
+        assert!(!format!("{found:?}").contains("hashing"), "{found:?}");
     }
 
     #[test]

@@ -132,6 +132,7 @@ impl ClusterReport {
             address: client.host.clone(),
             percent: client.percent.into(),
             scheme: client.scheme.name().to_owned(),
+            failover_from: client.failover_from.as_ref().map(Node::address),
         });
         let unhashed = self.scheme.iter().flat_map(|scheme| &scheme.unhashed);
         let unhashed: Vec<_> = unhashed.map(|prefix| key_word(prefix)).collect();

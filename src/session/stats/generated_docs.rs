@@ -267,10 +267,14 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "misrouting:<n>:expected_scheme",
                 "hashing scheme that the other clients use",
             ),
+            (
+                "misrouting:<n>:failover_from",
+                "the node on which all those keys belong, if there is one among several peers",
+            ),
             ("copies", "replication rules (`--copies`)"),
             (
                 "copies_misplaced",
-                "rules whose hashing scheme does not match where clients write their keys",
+                "rules whose keys clients write to other nodes than the hashing scheme predicts",
             ),
             (
                 "copies_paused",
@@ -335,6 +339,10 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             (
                 "rule:<n>:misplaced_percent",
                 "share of its recent writes that belong on another node; present only for the rules in `copies_misplaced`",
+            ),
+            (
+                "rule:<n>:failover_from",
+                "the primary of nearly all those keys, if this node is their failover node",
             ),
             (
                 "pair",
@@ -453,7 +461,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             ("sampled_one_in", "one in this many keys is tracked"),
             ("sampled_keys", "number of tracked keys"),
-            ("gets_per_s", "mean get rate over the last few hours"),
+            ("gets_per_s", "get rate over ten recent seconds"),
         ],
     ),
     (

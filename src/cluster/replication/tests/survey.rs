@@ -44,3 +44,35 @@ fn clients_have_five_minutes_to_fail_back_after_a_short_outage() {
     }
     assert_eq!(misplaced_percent_after_writes(&mut cluster), Some(100));
 }
+
+#[test]
+fn only_the_keys_of_a_single_peer_show_a_failover_and_correct_writes_end_the_report() {
+    let layout = Rc::new(Layout::new(3, 1, 1));
+    let key_of = |primary, replica| {
+        let mut links = layout.links.iter();
+        links
+            .position(|link| (link.primary, link.replica) == (primary, replica))
+            .unwrap()
+    };
+    let mut cluster = Cluster::new(Rc::clone(&layout), small_limits(), None);
+    cluster.converge();
+    let mut write = |keys: &[usize], rounds| {
+        for _ in 0..rounds {
+            for key in keys {
+                cluster.set(1, *key);
+            }
+            cluster.wait(100);
+            cluster.round();
+        }
+        let status = cluster.nodes[1].engine().rule_status().remove(0);
+        (status.misplaced_percent.is_some(), status.failover_from)
+    };
+    let own = key_of(1, 0);
+    assert_eq!(
+        write(&[own, key_of(0, 1)], 50),
+        (true, Some(layout.nodes[0].clone()))
+    );
+    assert!(write(&[], 600).0, "silence does not show a repair");
+    assert_eq!(write(&[own], 50), (false, None));
+    assert_eq!(write(&[own, key_of(0, 1), key_of(0, 2)], 50), (true, None));
+}
