@@ -58,8 +58,7 @@ impl Collector {
             }
         }
         for miss in store.take_misses() {
-            self.traffic
-                .record_miss(&miss.key, miss.cause, delimiter, now.uptime_s);
+            self.traffic.record_miss(&miss, delimiter, now.uptime_s);
         }
     }
 

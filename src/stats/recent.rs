@@ -50,6 +50,7 @@ const LATENCY_SAMPLES_MIN: u64 = 100;
 /// the port if a single connection accounts for most of its host's requests.
 #[derive(Clone, Debug, Default)]
 pub struct ClientLoad {
+    pub interval_s: u32,
     pub requests: u64,
     pub busiest: String,
     pub busiest_requests: u64,
@@ -76,6 +77,9 @@ pub struct RecentCounts {
     last: ByCounter<u64>,
     /// Uptime at which each counter last increased.
     grew_s: ByCounter<Option<u32>>,
+    /// The memory limit at the last reading, and the uptime at which it last rose.
+    memory_limit: Option<u64>,
+    limit_raised_s: Option<u32>,
     pub clients: ClientLoad,
     /// The uptime and the number of requests at the last reading of `clients`.
     clients_s: u32,
@@ -93,6 +97,8 @@ pub struct RecentReport {
     pub counts: ByCounter<u64>,
     /// Seconds since each counter last increased. `None` if it never has.
     pub last_s: ByCounter<Option<u32>>,
+    /// Seconds since the memory limit last rose.
+    pub limit_raised_s: Option<u32>,
     pub get_p99_ns: Option<u64>,
 }
 
@@ -110,6 +116,8 @@ impl RecentCounts {
             readings,
             last: ByCounter::default(),
             grew_s: ByCounter::default(),
+            memory_limit: None,
+            limit_raised_s: None,
             clients: ClientLoad::default(),
             clients_s: uptime_s,
             clients_requests: 0,
@@ -177,6 +185,17 @@ impl RecentCounts {
         self.readings.entry_with(uptime_s, || self.now.clone());
     }
 
+    /// Adds the memory limit to the latest reading.
+    pub(crate) fn record_memory_limit(&mut self, limit: u64) {
+        if self
+            .memory_limit
+            .replace(limit)
+            .is_some_and(|before| limit > before)
+        {
+            self.limit_raised_s = Some(self.now.uptime_s);
+        }
+    }
+
     /// Continues from the values that the counters have after a `stats reset`.
     pub(crate) const fn restart_from(&mut self, counts: ByCounter<u64>) {
         self.last = counts;
@@ -206,6 +225,9 @@ impl RecentCounts {
             last_s: self
                 .grew_s
                 .map(|grew_s| Some(now.uptime_s.saturating_sub(grew_s?))),
+            limit_raised_s: self
+                .limit_raised_s
+                .map(|at_s| now.uptime_s.saturating_sub(at_s)),
             get_p99_ns,
         }
     }

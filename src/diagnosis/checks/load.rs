@@ -155,8 +155,12 @@ pub(super) fn load(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         return report_saturation(metrics, &format!("{saturation}; {traffic}"), out);
     }
     let meaning = "a single client or hot key could slow down the others if its load keeps growing";
+    // The mean outlasts a burst, such as a key migration, and must not be attributed to whoever is left afterwards.
+    let requests = &metrics.events[Requests];
+    let is_over = (requests.client_per_s.zip(requests.client_percent))
+        .is_some_and(|(client_rate, percent)| 100.0 * client_rate < RATE_MIN * percent);
     match source(metrics) {
-        Some(LoadOrigin { seen, fix }) if surge.is_some() || rate >= RATE_MIN => {
+        Some(LoadOrigin { seen, fix }) if surge.is_some() || rate >= RATE_MIN && !is_over => {
             report! { out, Note; "{traffic}: {seen}"; meaning; fix }
         }
         None if surge.is_some() => report! { out, Fine; "{traffic}" },

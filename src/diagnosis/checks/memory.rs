@@ -1,6 +1,6 @@
 //! Checks of item memory: evictions, refused values, and the size of the cache.
 
-use super::miss_causes::{eviction, mostly_from, past_expiry_fix};
+use super::miss_causes::{are_writes_failing, eviction, keys, mostly_from, past_expiry_fix};
 use super::{events, latest_sender, mib, percent};
 use crate::config::container::share_of_host;
 use crate::diagnosis::Severity::{Critical, Note, Warning};
@@ -12,10 +12,10 @@ use crate::diagnosis::metrics::sizing::SizingMetrics;
 use crate::diagnosis::metrics::traffic::KeyGroup;
 use crate::diagnosis::metrics::trends::HitLevels;
 use crate::diagnosis::{Diagnoses, ServerMetrics, SlabClassMetrics};
-use crate::report::units::{self, count, rounded};
+use crate::report::units::{self, count, duration_words, rounded};
 use crate::stats::failures::FailureKind;
 use crate::stats::recent::RecentCounter::{
-    Evictions, GetHits, GetMisses, StoreExpired, StoreNoMemory, StoreTooLarge,
+    self, Evictions, GetHits, GetMisses, StoreExpired, StoreNoMemory, StoreTooLarge,
 };
 use crate::store::miss_cause::MissCause;
 
@@ -53,6 +53,22 @@ const RELOADABLE_LIMIT: u64 = 4 << 30;
 pub(super) fn limit_before_lowering_mib(metrics: &ServerMetrics) -> Option<u64> {
     let configured = metrics.larder.setup.as_ref()?.configured_maxbytes >> 20;
     (configured > metrics.general.memory_limit >> 20).then_some(configured)
+}
+
+/// Describes the last increase of the memory limit, if the event has not occurred since. Earlier events must not be
+/// blamed on the new limit.
+pub(super) fn raise_that_ended(metrics: &ServerMetrics, event: RecentCounter) -> Option<String> {
+    let raised_s = metrics.limit_raised_s?;
+    (metrics.events[event].last_s? >= raised_s).then(|| {
+        let limit = count(metrics.general.memory_limit >> 20);
+        let time = duration_words(raised_s);
+        format!("the memory limit was raised to {limit} MiB {time} ago")
+    })
+}
+
+/// The time for which the cache has had its current memory limit, or a higher one.
+fn time_at_limit_s(metrics: &ServerMetrics) -> u64 {
+    metrics.limit_raised_s.unwrap_or(metrics.general.uptime_s)
 }
 
 /// Suggests how to get more memory for items: raise `-m` if the host has room, otherwise add hardware.
@@ -154,7 +170,7 @@ pub(super) enum MemoryNeed {
     More,
     Enough,
     Less,
-    /// The cache is too new or a standby, or the server provides no estimate.
+    /// The cache or its limit is too new, it is a standby, or the server provides no estimate.
     Unknown,
 }
 
@@ -178,19 +194,23 @@ fn sizes(metrics: &ServerMetrics) -> Option<[&SizingMetrics; 3]> {
 
 pub(super) fn memory_need(metrics: &ServerMetrics) -> MemoryNeed {
     // Out-of-memory errors are direct evidence, so no estimate is needed.
-    if metrics.events[StoreNoMemory].recent > 0 {
+    if metrics.events[StoreNoMemory].recent > 0
+        && raise_that_ended(metrics, StoreNoMemory).is_none()
+    {
         return MemoryNeed::More;
     }
     // The estimate is averaged over hours, so it lags behind misses that were just traced to evictions.
     let is_evicted = |group: &KeyGroup| group.main_cause() == Some(MissCause::Evicted);
     let traffic = metrics.traffic.as_ref();
-    if metrics.trends.hit_ratio_drop.is_some() && traffic.is_some_and(|it| is_evicted(&it.total))
-        || displacement(metrics).is_some()
+    let has_dropped =
+        metrics.trends.hit_ratio_drop.is_some() && traffic.is_some_and(|it| is_evicted(&it.total));
+    if raise_that_ended(metrics, Evictions).is_none()
+        && (has_dropped || eviction_harm(metrics).is_some())
     {
         return MemoryNeed::More;
     }
     let gets = metrics.events[GetHits].total + metrics.events[GetMisses].total;
-    if metrics.general.uptime_s < SETTLED_AFTER_S || gets < SETTLED_GETS || metrics.is_standby() {
+    if time_at_limit_s(metrics) < SETTLED_AFTER_S || gets < SETTLED_GETS || metrics.is_standby() {
         return MemoryNeed::Unknown;
     }
     match sizes(metrics) {
@@ -313,6 +333,53 @@ fn displacement(metrics: &ServerMetrics) -> Option<String> {
     })
 }
 
+/// Evictions are a warning if this share of the gets asks for items that are lost for good, in percent.
+const LOST_PERCENT_MIN: f64 = 1.0;
+
+/// Describes misses of evicted items that nobody stores again, which is how a session store runs out of memory. The hit
+/// ratio may be high and steady, but each miss is a user who has been logged out.
+fn lost_items(metrics: &ServerMetrics) -> Option<String> {
+    let traffic = metrics.traffic.as_ref()?;
+    let is_losing = |group: &KeyGroup| {
+        group.lost_percent() >= LOST_PERCENT_MIN && !are_writes_failing(metrics, group)
+    };
+    let prefix = traffic.top_prefix(|group| {
+        if is_losing(group) {
+            group.now.misses
+        } else {
+            0.0
+        }
+    });
+    let group = prefix.unwrap_or(&traffic.total);
+    is_losing(group).then(|| {
+        format!(
+            "clients miss {} that were evicted, and seldom store them again",
+            keys(group)
+        )
+    })
+}
+
+/// A cache is far too small if twice the memory would raise its hit ratio by this many percentage points.
+const LARGE_GAIN: f64 = 30.0;
+
+/// Describes a cache that has been far too small all along, so that its hit ratio never fell.
+fn undersize(metrics: &ServerMetrics) -> Option<String> {
+    let [_, estimate, twice] = sizes(metrics)?;
+    let cause = metrics.traffic.as_ref()?.total.main_cause()?;
+    // The estimate lags, so the last minute has to agree with it.
+    let now = metrics.trends.minute_hit_percent?;
+    let gain = twice.hit_percent - estimate.hit_percent.max(now);
+    (cause == MissCause::Evicted && gain >= LARGE_GAIN)
+        .then(|| format!("the hit ratio is only {} %", rounded(now)))
+}
+
+/// Describes the harm that evictions do, if it is more than a full cache normally has.
+fn eviction_harm(metrics: &ServerMetrics) -> Option<String> {
+    displacement(metrics)
+        .or_else(|| lost_items(metrics))
+        .or_else(|| undersize(metrics))
+}
+
 /// The free part of the flash tier, if it is more than the reserve that a full one keeps for compaction.
 fn free_flash_percent(metrics: &ServerMetrics) -> Option<u64> {
     let free = metrics.general.flash_pages_free;
@@ -325,18 +392,22 @@ pub(super) fn evictions(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let Some((_, evicted)) = events(metrics, evictions, Note) else {
         return out.fine("no items have been evicted");
     };
-    if evictions.recent == 0 {
+    if let Some(raise) = raise_that_ended(metrics, Evictions) {
+        return report! { out, Fine; "no evictions since {raise}" };
+    }
+    // Items that nobody stores again keep missing after the evictions have ended.
+    if evictions.recent == 0 && lost_items(metrics).is_none() {
         return report! { out, Fine; "no recent evictions; {evicted}" };
     }
     if metrics.is_standby() {
         return report! { out, Fine; "evicted items: {evicted}; only the primary can tell whether the pair needs more memory" };
     }
-    if let Some(fall) = displacement(metrics) {
+    if let Some(harm) = eviction_harm(metrics) {
         let cause = eviction(metrics);
         // The `hits` check may already have reported the same incident.
         if !out.has_warning_to(Goal::StopEvictions) {
             let meaning = "items are evicted before clients can use them again";
-            out.add(Warning, cause.after(&fall), meaning, cause.fix);
+            out.add(Warning, cause.after(&harm), meaning, cause.fix);
         }
         return;
     }
@@ -434,7 +505,7 @@ pub(super) fn size(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     let smaller = percent(half);
     let larger = percent(twice);
     if need == MemoryNeed::Less
-        && metrics.general.uptime_s >= SHRINK_AFTER_S
+        && time_at_limit_s(metrics) >= SHRINK_AFTER_S
         && !is_growing(metrics)
     {
         let [half, now] = [half, now].map(|size| rounded(size.memory as f64 / f64::from(1 << 20)));
@@ -498,6 +569,8 @@ pub(super) fn stores(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
     if no_memory.recent == 0 && no_memory.total > 0 {
         let refused = no_memory.describe(metrics.period_s);
         report! { out, Fine; "writes rejected as out of memory: {refused}" }
+    } else if let Some(raise) = raise_that_ended(metrics, StoreNoMemory) {
+        report! { out, Fine; "no writes were rejected as out of memory since {raise}" }
     } else if let Some((severity, refused)) = events(metrics, no_memory, Critical) {
         let more = more_memory(metrics);
         let culprits = super::failures::culprits(metrics, FailureKind::OutOfMemory);

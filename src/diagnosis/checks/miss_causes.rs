@@ -7,7 +7,7 @@ use super::cluster::has_unreachable_shard;
 use super::conflicts::ACL_FIX;
 use super::memory::{
     MemoryNeed, SETTLED_AFTER_S, limit_before_lowering_mib, memory_for_working_set, memory_need,
-    top_writer,
+    raise_that_ended, top_writer,
 };
 use super::misses::PREFIX_SAMPLES_MIN;
 use super::percent;
@@ -64,7 +64,7 @@ pub(super) fn past_expiry_fix() -> Fix {
 /// The kind of cause, which decides how much harm a low hit ratio indicates.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum CauseKind {
-    /// The cache is filling after a restart or a single flush.
+    /// The cache is filling after a restart, a single flush or an increase of its memory limit.
     Refill,
     /// Items are evicted or flushed while clients still need them.
     Loss,
@@ -291,16 +291,19 @@ fn stopped_writer(group: &KeyGroup) -> Option<Explanation> {
         Some(MissCause::Expired) => "miss, and many have expired",
         _ => "miss",
     };
-    let ttl = if before.no_ttl_percent < 50.0 {
-        format!("with a mean TTL of {} s", rounded(before.ttl_s))
+    let (ttl, refresh) = if before.no_ttl_percent < 50.0 {
+        (
+            format!("with a mean TTL of {} s", rounded(before.ttl_s)),
+            ", and that it refreshes them before they expire",
+        )
     } else {
-        "without a TTL".to_owned()
+        ("without a TTL".to_owned(), "")
     };
     let keys = keys(group);
     let writer = mostly_from(group.before_set_client.as_deref());
     Some(CauseKind::Invalidation.with(
         format!("{keys} {state}; no sampled request stores such keys now, but some were stored {ttl} earlier{writer}"),
-        "if the missing keys should exist, check that their writer is still running, and that it refreshes them before they expire",
+        format!("if the missing keys should exist, check that their writer is still running{refresh}"),
     ))
 }
 
@@ -522,6 +525,9 @@ fn single_flush(group: Option<&KeyGroup>, seen: &str, fix: impl Into<Fix>) -> Ex
 }
 
 pub(super) fn eviction(metrics: &ServerMetrics) -> Explanation {
+    if let Some(raise) = raise_that_ended(metrics, Evictions) {
+        return CauseKind::Refill.with(format!("items were evicted until {raise}"), IF_REFILLED);
+    }
     let evicted = metrics.events[Evictions].describe(metrics.period_s);
     let memory = memory_for_working_set(metrics);
     let loss = |seen, fix: Fix| CauseKind::Loss.with(seen, fix.with_goal(Goal::StopEvictions));
@@ -726,7 +732,7 @@ pub(super) fn stampede_fix() -> Fix {
     )
 }
 
-fn keys(group: &KeyGroup) -> String {
+pub(super) fn keys(group: &KeyGroup) -> String {
     match &group.prefix {
         Some(prefix) => format!("keys with the prefix `{prefix}`"),
         None => "keys".to_owned(),

@@ -27,6 +27,8 @@ stats_table! {
         period_s: u64,
         /// Counters of `stats` over that period.
         events: Events = "",
+        /// Seconds since the memory limit was last raised.
+        limit_raised_s: Option<u64>,
         /// Includes the hits of `gat`.
         touch_hits: u64,
         /// Whether a value was given an expiry in the past. `store_expired` counts it only once it is freed.
@@ -62,8 +64,9 @@ stats_table! {
         /// The client that caused the last occurrence, which is empty for the dashboard. An address without a port
         /// stands for a whole host.
         client: Option<String> = ":client",
-        /// For `requests`, the client is the one with the most in the last ten seconds, and this is its share.
+        /// For `requests`, the client is the one with the most in the last ten seconds, with its share and its rate.
         client_percent: Option<f64> = ":client_percent",
+        client_per_s: Option<f64> = ":client_per_s",
         /// For `rejected_connections`, the client is the host that had the most connections, and this is their number.
         client_connections: Option<u64> = ":client_connections",
     } + local {

@@ -36,6 +36,7 @@ fn server(before: u32, now: u32, cause: MissCause) -> ServerMetrics {
         ..KeyGroup::default()
     };
     total.causes[cause as usize] = 50;
+    total.refilled = total.causes[MissCause::Evicted as usize];
     let shop = KeyGroup {
         prefix: Some(KeyName::new("shop")),
         ..total.clone()
@@ -154,6 +155,70 @@ fn evictions_with_a_steady_hit_ratio_are_no_warning() {
     }];
     expect(&metrics, "evictions", Note, &["`shop`", "raise -m"]);
     expect(&metrics, "hits", Fine, &[]);
+}
+
+#[test]
+fn evicted_items_that_nobody_stores_again_are_a_warning_at_any_hit_ratio() {
+    for (percent, refilled, evictions, severity) in [
+        (62, 0, 5000, Warning),
+        (95, 12, 5000, Warning),
+        (95, 0, 0, Warning),
+        (95, 13, 5000, Note),
+        (100, 0, 5000, Note),
+    ] {
+        let mut metrics = server(percent, percent, MissCause::Evicted);
+        metrics.events[Evictions] = recent(5000);
+        metrics.events[Evictions].recent = evictions;
+        traffic(&mut metrics).total.refilled = refilled;
+        traffic(&mut metrics).prefixes[0].refilled = refilled;
+        let words: &[&str] = match severity {
+            Warning => &["`shop` that were evicted", "raise -m"],
+            _ => &[],
+        };
+        expect(&metrics, "evictions", severity, words);
+    }
+}
+
+#[test]
+fn a_cache_that_would_gain_much_from_twice_the_memory_is_a_warning() {
+    for (now, twice, severity) in [(62, 100.0, Warning), (62, 85.0, Note), (90, 100.0, Note)] {
+        let mut metrics = server(now, now, MissCause::Evicted);
+        metrics.events[Evictions] = recent(5000);
+        metrics.sizing.sizes = sizes([30.0, 62.0, twice]);
+        expect(&metrics, "evictions", severity, &["raise -m"]);
+    }
+}
+
+#[test]
+fn what_happened_before_the_limit_was_raised_is_not_blamed_on_the_new_one() {
+    for (last_s, is_short) in [(45, false), (44, true)] {
+        let mut metrics = server(99, 40, MissCause::Evicted);
+        metrics.limit_raised_s = Some(45);
+        for event in [Evictions, StoreNoMemory] {
+            metrics.events[event] = recent(500);
+            metrics.events[event].last_s = Some(last_s);
+        }
+        metrics.sizing.sizes = sizes([40.0; 3]);
+        let diagnoses = crate::diagnosis::examine(&metrics);
+        let has_advice = diagnoses.iter().any(|it| it.fix.text.contains(" -m"));
+        let has_problem = diagnoses.iter().any(|it| it.severity > Note);
+        assert_eq!([has_advice, has_problem], [is_short; 2], "{diagnoses:?}");
+    }
+}
+
+#[test]
+fn keys_without_a_ttl_get_no_advice_about_expiry() {
+    let mut metrics = server(99, 60, MissCause::Unwritten);
+    let shop = &mut traffic(&mut metrics).prefixes[0];
+    shop.now.sets = 0.0;
+    shop.before.as_mut().unwrap().no_ttl_percent = 100.0;
+    expect(
+        &metrics,
+        "hits",
+        Warning,
+        &["without a TTL", "is still running"],
+    );
+    assert!(!super::advice(&metrics, "hits").contains("expire"));
 }
 
 #[test]

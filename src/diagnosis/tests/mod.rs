@@ -504,8 +504,18 @@ fn a_source_of_most_requests_is_a_warning_only_when_workers_are_saturated() {
             assert!(advice.contains(fix.unwrap_or_default()) && !advice.contains("kill"));
         }
     }
-    metrics.events[Requests].recent -= 1;
     metrics.trends.load_surge = None;
+    metrics.hottest_key = None;
+    metrics.events[Requests].client_percent = Some(100.0);
+    for (client_per_s, severity) in [(20.0, None), (1000.0, Some(Note))] {
+        metrics.events[Requests].client_per_s = Some(client_per_s);
+        assert_eq!(
+            worst(&metrics, "load"),
+            severity,
+            "only while the load lasts"
+        );
+    }
+    metrics.events[Requests].recent -= 1;
     assert_eq!(worst(&metrics, "load"), None, "few requests");
 }
 

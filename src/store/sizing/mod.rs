@@ -112,6 +112,9 @@ impl Shard {
             self.record_departure(key.hash, MissCause::Deleted);
             return self.sampling.record_without_item(key.hash, kind);
         }
+        if kind == AccessKind::Store {
+            self.record_refill(key, now);
+        }
         match self.find_or_reclaim(key, now) {
             Ok(found) => return self.record_item_access(key.hash, found.handle, kind),
             // An item in its grace period has expired, but is not freed yet.
@@ -276,6 +279,54 @@ mod tests {
         let real = run(&store(12));
         assert!((estimate - real).abs() < 0.04, "{estimate}, {real}");
         assert!(real - hit_ratio > 0.08, "this size makes no difference");
+    }
+
+    /// Stores 48 MB at once, which the initial sampling rate hardly sees, and then only reads.
+    #[test]
+    fn evicted_items_that_nobody_stores_again_would_hit_with_more_memory() {
+        const KEY_COUNT: u64 = 12_000;
+        let mut config = testing::config(16);
+        config.compress = false;
+        let store = Store::new(&config).unwrap();
+        let mut now = testing::NOW;
+        let key = |number: u64| format!("session:{number}").into_bytes();
+        store.maintenance(now);
+        for number in 0..KEY_COUNT {
+            store.put(&store.key(&key(number)), &Put::SET, &[0; 4000], now);
+        }
+        let mut gets = 0;
+        let mut hits = 0;
+        let mut read = |seconds| {
+            for _ in 0..seconds {
+                for _ in 0..1000 {
+                    gets += 1;
+                    let key = key(gets * 7919 % KEY_COUNT);
+                    hits += u64::from(testing::fetch(&store, &key, now, |_| ()).is_ok());
+                }
+                now.uptime_s += 1;
+                store.maintenance(now);
+                store.count_gets(gets, hits, 1.0);
+            }
+            store.sizing().unwrap().sizes.map(|size| size.hit_ratio)
+        };
+        let [.., today, _, fourfold] = read(60);
+        assert!(today < 0.4 && fourfold > 0.7, "{today}, {fourfold}");
+
+        // The evicted items are gone for good, so still more memory would not bring them back.
+        assert!(store.set_memory_limit(64 << 20));
+        let [.., today, _, fourfold] = read(12);
+        assert!(fourfold - today < 0.01, "{today}, {fourfold}");
+    }
+
+    #[test]
+    fn the_rate_of_misses_is_the_current_one() {
+        let store = Store::new(&testing::config(16)).unwrap();
+        store.count_gets(0, 0, 600.0);
+        for second in 1..=20 {
+            store.count_gets(200 * second, 100 * second, 1.0);
+        }
+        let misses = store.sizing().unwrap().sizes[CURRENT_SIZE].misses_per_s;
+        assert!((misses - 100.0).abs() < 1.0, "{misses}");
     }
 
     #[test]

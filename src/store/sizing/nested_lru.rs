@@ -81,6 +81,8 @@ pub(super) struct SampledItem {
     /// Expiry time in each simulated cache.
     expiry: BySize<Expiry>,
     zone: usize,
+    /// One key in `2^level` was sampled when the real store was last seen to have the item.
+    level: u8,
     /// Set after a miss in the real store, which means that a client is about to store the item again.
     is_missed: bool,
 }
@@ -100,18 +102,34 @@ pub(super) struct NestedLru {
     /// Capacity of each simulated cache, in bytes.
     limits: BySize<u64>,
     accesses: u32,
+    /// One key in `2^level` is sampled.
+    level: u8,
 }
 
 impl NestedLru {
-    pub(super) fn resize(&mut self, limits: BySize<u64>) {
+    pub(super) fn resize(&mut self, limits: BySize<u64>, level: u32) {
         self.limits = limits;
+        self.level = u8::try_from(level).expect("a number of bits");
         self.evict();
     }
 
     pub(super) fn clear(&mut self) {
-        let limits = self.limits;
-        *self = Self::default();
-        self.limits = limits;
+        *self = Self {
+            limits: self.limits,
+            level: self.level,
+            ..Self::default()
+        };
+    }
+
+    /// Removes the items that only the caches above the one with this index contain.
+    pub(super) fn truncate(&mut self, cache: usize) {
+        self.items.retain(|_, item| item.zone <= cache);
+        self.zones[cache + 1..].fill_with(Zone::default);
+    }
+
+    /// The sampling level under which the item of this key has entered the caches.
+    pub(super) fn level_of(&self, hash: SampleHash) -> Option<u32> {
+        self.items.get(&hash).map(|item| item.level.into())
     }
 
     pub(super) fn count(&self) -> usize {
@@ -163,6 +181,7 @@ impl NestedLru {
         if size != 0 {
             item.size = size;
             item.zone = 0;
+            item.level = self.level;
         }
         self.push(hash, item);
         hits
@@ -178,6 +197,7 @@ impl NestedLru {
             // `read` has already restarted the TTL in the simulated caches that missed.
             expiry: missed.map_or([expiry; SIZE_COUNT], |before| before.expiry),
             zone: 0,
+            level: self.level,
             is_missed: false,
         };
         self.push(hash, item);

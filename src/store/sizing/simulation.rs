@@ -23,6 +23,9 @@ const LARGE_ITEM_SIZE: u64 = 512;
 /// Half-life of the counters, in seconds, so that the estimate tracks changes of the workload over the day.
 const HALF_LIFE_S: f64 = 3600.0;
 
+/// The get rate is measured in intervals of this many seconds. A mean over the half-life would include idle time.
+const RATE_INTERVAL_S: f64 = 10.0;
+
 /// Damping for the correction of sampling bias. Simulated misses are multiplied by the ratio of measured to simulated
 /// misses at the current cache size. This fraction of the gets is added to the numerator and the denominator, so that
 /// the ratio stays close to 1 when there are few misses.
@@ -55,6 +58,11 @@ impl AccessSample {
     #[inline(always)]
     pub(crate) fn includes(&self, hash: KeyHash) -> bool {
         hash.0 & self.mask == 0
+    }
+
+    /// One key in `2^level` passes [`Self::includes`].
+    pub(crate) const fn level(&self) -> u32 {
+        self.mask.count_ones()
     }
 
     pub(super) fn has_room(&self) -> bool {
@@ -139,8 +147,33 @@ pub struct SizingReport {
 }
 
 #[derive(Debug, Default)]
-struct Window {
+struct GetRate {
+    /// The interval in progress.
+    gets: f64,
     seconds: f64,
+    /// The rate of the last complete interval.
+    last: Option<f64>,
+}
+
+impl GetRate {
+    fn add(&mut self, gets: f64, seconds: f64) {
+        self.gets += gets;
+        self.seconds += seconds;
+        if self.seconds >= RATE_INTERVAL_S {
+            *self = Self {
+                last: Some(self.gets / self.seconds),
+                ..Self::default()
+            };
+        }
+    }
+
+    fn per_s(&self) -> f64 {
+        self.last.unwrap_or(self.gets / self.seconds.max(1.0))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Window {
     gets: f64,
     hits: f64,
     /// Simulated misses, extrapolated from the sample to all keys.
@@ -159,7 +192,10 @@ pub(crate) struct Sizing {
     pub(super) has_store_changed: bool,
     /// The sampling mask that the shards were last given.
     pub(super) mask_of_shards: u64,
+    /// The memory limit that the sizes of `window` are relative to.
+    memory_limit: u64,
     window: Window,
+    rate: GetRate,
     /// Counters at the last call of [`Self::count_gets`].
     gets: u64,
     hits: u64,
@@ -175,7 +211,9 @@ impl Default for Sizing {
             density: 1.0,
             has_store_changed: false,
             mask_of_shards: SampleHash::mask(SHIFT_START),
+            memory_limit: 0,
             window: Window::default(),
+            rate: GetRate::default(),
             gets: 0,
             hits: 0,
             tidied_at: Uptime::MIN,
@@ -195,9 +233,18 @@ impl Sizing {
         reason = "positive, and below the memory of the host"
     )]
     pub(super) fn resize(&mut self, memory_limit: u64) {
+        let before = std::mem::replace(&mut self.memory_limit, memory_limit);
+        if before != 0 && before != memory_limit {
+            self.window = Window::default();
+            // What the store has evicted so far says nothing about a higher limit.
+            if memory_limit > before {
+                self.caches.truncate(CURRENT_SIZE);
+            }
+        }
         let memory = memory_limit as f64 * self.density / 100.0;
         let limits = SIZE_PERCENTS.map(|percent| (memory * f64::from(percent)) as u64);
-        self.caches.resize(limits.map(|limit| limit >> self.shift));
+        self.caches
+            .resize(limits.map(|limit| limit >> self.shift), self.shift);
     }
 
     pub(super) fn apply_all(&mut self, sampling: &AccessSample, now: Now) {
@@ -216,9 +263,16 @@ impl Sizing {
         let SampledAccess { size, expiry, .. } = *access;
         match access.kind {
             AccessKind::Read => {
+                let level = self.caches.level_of(hash).unwrap_or(0).max(self.shift);
                 let hits = self.caches.read(hash, size, expiry, now);
-                for (misses, _) in self.window.misses.iter_mut().zip(hits).filter(|it| !it.1) {
-                    *misses += f64::from(1_u32 << self.shift);
+                let missed = hits.map(|is_hit| f64::from(u8::from(!is_hit)));
+                let current = missed[CURRENT_SIZE];
+                // An item from the time of a lower sampling rate also stands for the keys that were added since. Those
+                // miss at every size until they are stored, which an evicted session never is.
+                let key_weight = f64::from(1_u32 << self.shift);
+                let item_weight = f64::from(1_u32 << level);
+                for (misses, missed) in self.window.misses.iter_mut().zip(missed) {
+                    *misses += key_weight * current + item_weight * (missed - current);
                 }
             }
             AccessKind::Touch => {
@@ -243,8 +297,8 @@ impl Sizing {
         let count = self.caches.count();
         let mean_size = self.caches.used() / count.max(1) as u64 / LARGE_ITEM_SIZE;
         let shift_min = self.shift_min.saturating_sub(mean_size.max(1).ilog2());
-        // Double the sampling rate if there are few samples. The added keys miss once in every simulated cache, so they
-        // do not affect the differences between cache sizes.
+        // Double the sampling rate if there are few samples. The added keys miss in every simulated cache, so they do
+        // not affect the differences between cache sizes.
         if count < ITEM_COUNT_MAX / 8 && count > 0 && self.shift > shift_min {
             self.shift -= 1;
         }
@@ -263,17 +317,18 @@ impl Sizing {
     pub(super) fn count_gets(&mut self, gets: u64, hits: u64, seconds: f64) {
         if gets < self.gets || hits < self.hits {
             // The counters were reset.
+            self.rate = GetRate::default();
             self.window = Window::default();
             self.gets = 0;
             self.hits = 0;
         }
         let window = &mut self.window;
         let rest = 0.5_f64.powf(seconds / HALF_LIFE_S);
-        let numbers = [&mut window.seconds, &mut window.gets, &mut window.hits];
+        let numbers = [&mut window.gets, &mut window.hits];
         for number in numbers.into_iter().chain(&mut window.misses) {
             *number *= rest;
         }
-        window.seconds += seconds;
+        self.rate.add((gets - self.gets) as f64, seconds);
         window.gets += (gets - self.gets) as f64;
         window.hits += (hits - self.hits) as f64;
         self.gets = gets;
@@ -281,12 +336,7 @@ impl Sizing {
     }
 
     pub(super) fn report(&self, memory_limit: u64) -> Option<SizingReport> {
-        let Window {
-            seconds,
-            gets,
-            hits,
-            misses,
-        } = self.window;
+        let Window { gets, hits, misses } = self.window;
         if gets < GET_COUNT_MIN {
             return None;
         }
@@ -310,7 +360,7 @@ impl Sizing {
         for number in (0..CURRENT_SIZE).rev() {
             hit_ratio[number] = hit_ratio[number].min(hit_ratio[number + 1]);
         }
-        let gets_per_s = gets / seconds.max(1.0);
+        let gets_per_s = self.rate.per_s();
         Some(SizingReport {
             sizes: std::array::from_fn(|number| SizeEstimate {
                 percent: SIZE_PERCENTS[number],

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
+use rustix::process::Signal;
 use socket2::{Domain, Socket, Type};
 use tempfile::NamedTempFile;
 
@@ -10,22 +11,99 @@ use super::Site;
 use crate::support::cli::larder_ok;
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
-use crate::support::{Server, path_text, text_file};
+use crate::support::{Authority, Server, path_text, text_file};
 
-/// Starts two nodes, and waits until the first has found the second.
+/// Starts a node and its peers, and waits until the node has found them.
+pub(super) fn start_nodes(peer_count: usize, flags: &[&str]) -> (Site, Vec<Server>, NamedTempFile) {
+    let ports: Vec<u16> = (0..=peer_count).map(|_| free_port()).collect();
+    let entries = ports
+        .iter()
+        .map(|port| format!("n{port}|127.0.0.1|{port}\n"));
+    let nodes = text_file(&entries.collect::<String>());
+    let file = format!("--cluster-file={}", path_text(nodes.path()));
+    let start = |port| {
+        Server::start_bare(&[&["-l127.0.0.1", &format!("-p{port}"), "-U0", &file], flags].concat())
+    };
+    let peers = ports[1..].iter().map(start).collect();
+    let mut site = Site::start(&[&[format!("-p{}", ports[0]).as_str(), &file], flags].concat());
+    for index in 1..=peer_count {
+        assert!(wait_until(|| peer_state(&mut site, index) == "reachable"));
+    }
+    (site, peers, nodes)
+}
+
 fn start_cluster() -> (Site, Server, NamedTempFile) {
+    let (site, mut peers, nodes) = start_nodes(1, &[]);
+    (site, peers.remove(0), nodes)
+}
+
+fn peer_state(site: &mut Site, index: usize) -> String {
+    let state = site
+        .client
+        .find_stat("stats cluster", &format!("node:{index}:state"));
+    state.expect("a listed node")
+}
+
+#[test]
+fn a_frozen_node_is_unreachable_until_it_resumes() {
+    larder_test_support::long_running!();
+    let (mut site, peer, _nodes) = start_cluster();
+    peer.pause();
+    site.pass_ten_seconds();
+    assert!(wait_until(|| peer_state(&mut site, 1) == "unreachable"));
+    peer.signal(Signal::CONT);
+    assert!(wait_until(|| peer_state(&mut site, 1) == "reachable"));
+}
+
+#[test]
+fn the_probes_of_a_node_are_no_failures_even_with_tls() {
+    larder_test_support::long_running!();
+    let authority = Authority::new();
     let [first, second] = [free_port(), free_port()];
     let nodes = text_file(&format!("a|127.0.0.1|{first}\nb|127.0.0.1|{second}\n"));
     let file = format!("--cluster-file={}", path_text(nodes.path()));
-    let peer = Server::start_bare(&["-l127.0.0.1", &format!("-p{second}"), "-U0", &file]);
     let mut site = Site::start(&[&format!("-p{first}"), &file]);
-    assert!(wait_until(|| peer_state(&mut site) == "reachable"));
-    (site, peer, nodes)
+    let listen = format!("-l127.0.0.1:{second}");
+    let mut peer = Site::start(&[&listen, "-Z", "-o", &authority.words()]);
+    let opened = peer.client.stat("total_connections");
+    assert!(wait_until(|| {
+        site.pass_ten_seconds();
+        peer.client.stat("total_connections") >= opened + 2
+    }));
+    assert_eq!(peer_state(&mut site, 1), "reachable");
+    assert_eq!(peer.client.stat("ssl_handshake_errors"), 0);
+    let failures = peer.client.list("stats failures").concat();
+    assert!(!failures.contains("kind:"), "{failures}");
 }
 
-fn peer_state(site: &mut Site) -> String {
-    let state = site.client.find_stat("stats cluster", "node:1:state");
-    state.expect("a second node")
+#[test]
+fn clients_that_cannot_reach_one_node() {
+    larder_test_support::long_running!();
+    let (mut site, peers, _nodes) = start_nodes(2, &["--copies=s:=gomemcache"]);
+    // The first node is the failover node of the third.
+    let write = |site: &mut Site, owners: &[u32]| {
+        let keys = (0..300).map(|number| format!("s:{number}"));
+        for key in keys.filter(|key| owners.contains(&(crc32fast::hash(key.as_bytes()) % 3))) {
+            site.client
+                .ask(format!("set {key} 0 0 1\r\nx\r\n"), "STORED\r\n");
+        }
+        site.client.find_stat("stats cluster", "copies_misplaced")
+    };
+    assert!(wait_until(|| {
+        let links = site.client.list("stats cluster");
+        links
+            .iter()
+            .filter(|line| line.ends_with(":copies current"))
+            .count()
+            == 2
+    }));
+    assert!(wait_until(|| write(&mut site, &[0, 2]).is_some()));
+    let text = String::from_utf8(site.doctor(&["--json"]).stdout).expect("text");
+    assert!(
+        text.contains(&format!("failing over from {}", peers[1].address())),
+        "{text}"
+    );
+    assert!(!text.contains("hashing scheme"), "{text}");
 }
 
 #[test]

@@ -189,3 +189,48 @@ fn sessions_that_are_read_with_gat_outweigh_a_probe_that_misses() {
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("hits of `gat` and `touch`"), "{text}");
 }
+
+/// Each round, users log in, and others return whose sessions have been evicted. Those get a new session.
+#[test]
+fn a_session_store_that_evicts_at_a_high_and_steady_hit_ratio() {
+    larder_test_support::long_running!();
+    let mut site = Site::start(&["-m", "8"]);
+    let value = incompressible(8192);
+    let mut round = 0_usize;
+    let mut serve = |site: &mut Site| {
+        round += 1;
+        for user in 0..200 {
+            let set = format!("set session:{round}-{user} 0 0 8192\r\n{value}\r\n");
+            site.client.ask(set, "STORED\r\n");
+            let active = format!("mg session:{round}-{user}\r\n");
+            site.client.ask(active.repeat(9), "HD\r\n".repeat(9));
+            site.client
+                .command(&format!("mg session:{}-{user}", round.saturating_sub(8)));
+        }
+        site.pass_ten_seconds();
+    };
+    for _ in 0..10 {
+        serve(&mut site);
+    }
+    site.expect_cause(
+        &["were evicted, and seldom store them again", "raise -m"],
+        serve,
+    );
+}
+
+#[test]
+fn a_full_cache_whose_clients_store_what_they_miss_is_fine() {
+    larder_test_support::long_running!();
+    let mut site = Site::start(&["-m", "8"]);
+    for round in 0..12 {
+        // Roughly a Zipf distribution, over five times as many keys as fit.
+        let draw =
+            |number: u32| f64::from(crc32fast::hash(&number.to_le_bytes())) / f64::from(u32::MAX);
+        let keys =
+            (0..600).map(|number| format!("page:{:.0}", 5000_f64.powf(draw(600 * round + number))));
+        request_and_store(&mut site.client, keys);
+        site.pass_ten_seconds();
+    }
+    assert!(site.client.stat("evictions") > 0);
+    site.expect_verdict("FINE");
+}

@@ -11,6 +11,7 @@ mod hosts;
 mod key_migration;
 mod misses;
 mod mistakes;
+mod page;
 mod verdict;
 
 use std::net::SocketAddr;

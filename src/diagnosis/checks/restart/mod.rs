@@ -6,12 +6,13 @@
 #[cfg(test)]
 mod tests;
 
+use super::memory::raise_that_ended;
 use super::miss_causes::{CauseKind, IF_REFILLED, explain};
 use crate::diagnosis::Severity::{Note, Warning};
 use crate::diagnosis::metrics::startup::StartupMetrics;
 use crate::diagnosis::{Diagnoses, ServerMetrics};
 use crate::report::units::{count, duration_words, rounded};
-use crate::stats::recent::RecentCounter::{Flushes, GetMisses};
+use crate::stats::recent::RecentCounter::{Evictions, Flushes, GetMisses};
 
 /// Clients that were using the server are back by this uptime. Some skip a failed server for a minute.
 const FIRST_GETS_S_MAX: u64 = 90;
@@ -52,7 +53,10 @@ pub(super) fn restart(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         return;
     }
     // The check `hits` reports misses that have another cause.
-    if metrics.events[Flushes].total > 0 || explain(metrics).kind != CauseKind::Refill {
+    if metrics.events[Flushes].total > 0
+        || raise_that_ended(metrics, Evictions).is_some()
+        || explain(metrics).kind != CauseKind::Refill
+    {
         return;
     }
     let uptime = duration_words(metrics.general.uptime_s);

@@ -119,3 +119,13 @@ fn pollers_and_rate_limiters_are_only_a_note() {
         assert_eq!(examine(&after_a_crash().with(change))[0].severity, Note);
     }
 }
+
+#[test]
+fn a_cache_that_fills_a_raised_limit_is_not_blamed_on_its_start() {
+    let mut metrics = after_a_crash();
+    traffic(&mut metrics).total.causes[MissCause::Evicted as usize] = 50;
+    metrics.events[Evictions].total = 100;
+    metrics.events[Evictions].last_s = Some(20);
+    metrics.limit_raised_s = Some(20);
+    assert!(find(&metrics, "restart").is_none());
+}

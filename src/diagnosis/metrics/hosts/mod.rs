@@ -288,6 +288,7 @@ impl HostTable {
 
     fn load(&self) -> ClientLoad {
         let mut load = ClientLoad {
+            interval_s: self.interval_s,
             requests: self.interval_requests,
             ..ClientLoad::default()
         };

@@ -20,6 +20,9 @@ const CAUSE_SAMPLES_MIN: u64 = 3;
 /// that are requested for the first time.
 const LOSS_SHARE_MIN: f64 = 0.3;
 
+/// Minimum number of misses of evicted keys for judging whether clients store those keys again.
+const REFILL_SAMPLES_MIN: u64 = 5;
+
 /// A longer prefix is named instead of its parent if it accounts for this share of the parent.
 const SPECIFIC_SHARE_MIN: f64 = 0.8;
 
@@ -33,6 +36,8 @@ stats_table! {
         /// 30 to 60 minutes ago, or less after a start. `None` during the first minute of traffic.
         before: Option<Rates> = "before_",
         causes: MissCauses = "",
+        /// How many of the misses that evictions caused were followed by a store of their key.
+        refilled: u64 = "evicted_refilled",
         /// The hosts that account for most of the misses, sets, deletes and earlier sets, if a single host does.
         miss_client: Option<String>,
         set_client: Option<String>,
@@ -113,6 +118,18 @@ impl KeyGroup {
         } else {
             Some(NewKey)
         }
+    }
+
+    /// The share of the gets, in percent, that ask for evicted items which clients do not store again. It is zero if
+    /// clients store a quarter of them or more, as they do in front of a database.
+    pub(crate) fn lost_percent(&self) -> f64 {
+        let evicted = self.causes[MissCause::Evicted as usize];
+        if evicted < REFILL_SAMPLES_MIN || self.refilled >= evicted.div_ceil(4) {
+            return 0.0;
+        }
+        let attributed: u64 = self.causes.iter().sum();
+        let miss_share = self.now.misses / self.now.gets().max(f64::MIN_POSITIVE);
+        100.0 * miss_share * evicted as f64 / attributed as f64
     }
 
     /// Whether one of the two groups contains the other.

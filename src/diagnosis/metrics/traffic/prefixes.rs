@@ -16,7 +16,7 @@ use crate::stats::key_prefix::prefix_sizes;
 use crate::stats::samples::{Sample, SampledRequest};
 use crate::stats::top_k::TopK;
 use crate::stats::window::Window;
-use crate::store::miss_cause::MissCause;
+use crate::store::AttributedMiss;
 
 /// The recent window consists of the current step and the four before it.
 const STEP_S: u32 = 10;
@@ -97,6 +97,7 @@ impl TrafficReport {
             now: row.recent.rates(self.recent_s),
             before: (self.before_s > 0).then(|| row.before.rates(self.before_s)),
             causes: row.recent.causes,
+            refilled: row.recent.refilled,
             miss_client: row.recent.misses.main_host(),
             set_client: row.recent.stores.main_host(),
             delete_client: row.recent.deletes.main_host(),
@@ -138,15 +139,13 @@ impl Traffic {
         }
     }
 
-    pub(crate) fn record_miss(
-        &mut self,
-        key: &[u8],
-        cause: MissCause,
-        delimiter: u8,
-        uptime_s: u32,
-    ) {
-        self.update(key, delimiter, uptime_s, |tally| {
-            tally.causes[cause as usize] += 1
+    pub(crate) fn record_miss(&mut self, miss: &AttributedMiss, delimiter: u8, uptime_s: u32) {
+        self.update(&miss.key, delimiter, uptime_s, |tally| {
+            if miss.is_refilled {
+                tally.refilled += miss.count;
+            } else {
+                tally.causes[miss.cause as usize] += miss.count;
+            }
         });
     }
 

@@ -51,6 +51,7 @@ pub(crate) struct Tally {
     expiring_stores: u64,
     ttl_sum_s: f64,
     pub(super) causes: MissCauses,
+    pub(super) refilled: u64,
 }
 
 impl Tally {
@@ -107,6 +108,7 @@ impl Tally {
         self.large_read_bytes += other.large_read_bytes;
         self.expiring_stores += other.expiring_stores;
         self.ttl_sum_s += other.ttl_sum_s;
+        self.refilled += other.refilled;
         for (sum, count) in self.causes.iter_mut().zip(other.causes) {
             *sum += count;
         }

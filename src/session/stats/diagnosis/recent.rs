@@ -82,6 +82,7 @@ pub(crate) fn recent(shared: &Shared, now: Now) -> RecentStats {
             last_s: report.last_s[counter as usize].map(u64::from),
             ..client_of(counter, shared, &counts)
         })),
+        limit_raised_s: report.limit_raised_s.map(u64::from),
         has_expired_stores: Some(has_expired_stores),
         expired_stores_per_s: expired_stores as f64 / f64::from(short.period_s.max(1)),
         get_p99_us: report.get_p99_ns.map(|ns| ns.div_ceil(1000)),
@@ -117,6 +118,8 @@ fn client_of(counter: RecentCounter, shared: &Shared, counts: &RecentCounts) -> 
         RecentCounter::Requests if load.busiest_requests > 0 => {
             event.client_percent =
                 Some(100.0 * load.busiest_requests as f64 / load.requests as f64);
+            event.client_per_s =
+                Some(load.busiest_requests as f64 / f64::from(load.interval_s.max(1)));
             Some(load.busiest.clone())
         }
         RecentCounter::ConnectionsRefused if *connections > 0 => {

@@ -83,6 +83,7 @@ impl ServerReading {
     fn record(&self, recent: &mut RecentCounts, now: Now) {
         let gets = self.totals.latency.of(LatencyCommand::Get);
         recent.record(self.recent_counts(), gets, now.uptime_s);
+        recent.record_memory_limit(self.store.memory_limit);
     }
 
     fn history(&self) -> HistoryReading {
