@@ -387,7 +387,7 @@ fn replication_problem(report: &Report) -> Option<String> {
     let problem = if report.word("copies_membership") == "not-listed" {
         "This node is not in the list, so it does not replicate".to_owned()
     } else if let Some(rules) = report.get("copies_misplaced") {
-        format!("Clients do not use the hashing scheme that --copies {rules} names")
+        format!("Clients write keys of --copies {rules} to other nodes than the rule predicts")
     } else {
         format!(
             "No key matches --copies {}",

@@ -87,7 +87,7 @@ fn a_wrong_client_name_is_reported_and_deletes_nothing() {
     await_report(first, finding, "larder_copies_misplaced_rules", 0.0);
     assert!(
         larder_ok(&name(first), &["cluster", "nodes"])
-            .contains("Clients do not use the hashing scheme")
+            .contains("Clients write keys of --copies s:=libmemcached to other nodes")
     );
     cluster.await_current();
     for key in keys {
