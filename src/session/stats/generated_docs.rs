@@ -156,6 +156,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "`--wait` prefixes for which the wait usually times out before a value is stored",
             ),
             ("slab_sizes", "`yes` with `-o slab_sizes`"),
+            ("lru_policy", "the eviction policy (`--lru-policy`)"),
             ("snapshots", "snapshots written"),
             ("snapshot_failures", "failed snapshots"),
             (
