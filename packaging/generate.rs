@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::{Arg, Command};
-use clap_complete::Shell;
+use clap_complete::{Generator, Shell};
 use larder::{client, config};
 
 pub(crate) fn main() {
@@ -29,11 +29,9 @@ pub(crate) fn main() {
         fs::write(folder.join(name), page).expect(name);
     }
     for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
-        for (name, mut command) in [
-            ("larder", client::command()),
-            ("larderd", config::parse::command()),
-        ] {
-            clap_complete::generate_to(shell, &mut command, name, &folder).expect(name);
+        for command in [client::command(), config::parse::command()] {
+            let file = folder.join(shell.file_name(command.get_name()));
+            fs::write(file, client::completion_script(shell, command)).expect("a writable file");
         }
     }
 }

@@ -6,10 +6,11 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use clap::error::ErrorKind;
+use serde_json::json;
 
 use super::connection::local_servers::local_servers;
 use super::output::wrap::wrap;
-use super::{Address, has_colours};
+use super::{Address, has_colours, json_line};
 
 /// The first bytes of the TLS alert that a TLS port sends in reply to a plaintext request.
 pub(super) const TLS_ALERT: &[u8] = &[0x15, 3];
@@ -121,6 +122,11 @@ impl ClientError {
     /// Prints the error, or the requested help, and returns the exit code. `location` is a prefix that names the input
     /// line, or empty.
     pub(super) fn report(&self, location: &str) -> u8 {
+        self.report_as(location, false)
+    }
+
+    /// Like [`Self::report`], but prints an error as JSON if `is_json` is true.
+    pub(super) fn report_as(&self, location: &str, is_json: bool) -> u8 {
         // Standard error may be closed.
         drop(match self {
             Self::CommandLine(help) if !help.use_stderr() => {
@@ -131,6 +137,11 @@ impl ClientError {
                     help.to_string()
                 };
                 write!(io::stdout(), "{}", wrap(&help, io::stdout()))
+            }
+            _ if is_json => {
+                let error =
+                    json!({ "error": format!("{location}{self}"), "exit_code": self.exit_code() });
+                write!(io::stderr(), "{}", json_line(&error))
             }
             _ => {
                 let words = format!("larder: {location}{self}");
@@ -147,6 +158,12 @@ impl ClientError {
             Self::At(_, error) => error.is_connection_lost(),
             _ => false,
         }
+    }
+
+    /// Whether nothing has accepted the connection, and no timeout was needed to find that out.
+    pub(super) fn is_down(&self) -> bool {
+        // Errors of kind `Other` are our own, about a server that has answered, for example in the TLS handshake.
+        matches!(self, Self::Connect { cause, .. } if cause.kind() != io::ErrorKind::Other && !is_timeout(cause))
     }
 
     pub(super) fn is_connection_limit(&self) -> bool {

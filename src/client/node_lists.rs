@@ -10,6 +10,7 @@ use crate::client::{
     Address, CliContext, ClientConnection, ClientError, ClientResult, CommandOutput,
 };
 use crate::cluster::{Node, NodeList};
+use crate::report::figures::{Report, ReportRow};
 
 /// The name that messages use for the node list file.
 ///
@@ -118,6 +119,60 @@ pub(crate) fn membership(connection: &mut ClientConnection) -> ClientResult<Memb
         Ok(Some(pair)) => Ok(Membership::Pair(pair)),
         _ => Err(error.if_unsupported("node lists need larderd or ElastiCache")),
     }
+}
+
+/// Reads `stats cluster`, which even a node that refuses clients answers. ElastiCache lacks that group, so its node
+/// list is put into the same form. The report of a server that has neither is empty.
+pub(crate) fn cluster_report(connection: &mut ClientConnection) -> ClientResult<Report> {
+    let report = connection.stats_if_any(&[b"cluster"])?;
+    if !report.0.is_empty() {
+        return Ok(report);
+    }
+    match served(connection) {
+        Ok(list) => Ok(report_of(&list)),
+        Err(ClientError::NotFound | ClientError::Refused(_) | ClientError::Unsupported(_)) => {
+            Ok(report)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn report_of(list: &NodeList) -> Report {
+    let mut report = Report::default();
+    report.add("config_version", list.version());
+    for (index, node) in list.nodes().iter().enumerate() {
+        let ip = node.ip().map(|ip| ip.to_string());
+        report.add(format!("node:{index}:name"), node.name());
+        report.add(format!("node:{index}:ip"), ip.unwrap_or_default());
+        report.add(format!("node:{index}:port"), node.port());
+    }
+    report
+}
+
+pub(crate) struct ListedNode {
+    pub(crate) node: Node,
+    /// `primary` or `standby` in a pair.
+    pub(crate) role: Option<String>,
+}
+
+/// The nodes of the cluster or pair in a reply to `stats cluster`.
+pub(crate) fn reported_nodes(context: &CliContext, report: &Report) -> Vec<ListedNode> {
+    let is_pair = report.get("pair").is_some();
+    let listed = |row: &ReportRow<'_>| {
+        let node = node_in(row)?;
+        context.accept_names_of(std::slice::from_ref(&node));
+        let role = is_pair.then(|| row.id.to_owned());
+        Some(ListedNode { node, role })
+    };
+    let rows = report.rows(if is_pair { "member" } else { "node" });
+    rows.iter().filter_map(listed).collect()
+}
+
+/// The node in a row of `stats cluster`.
+pub(crate) fn node_in(row: &ReportRow<'_>) -> Option<Node> {
+    let name = row.get("name")?;
+    let ip = row.get("ip").unwrap_or(name).parse().ok();
+    Node::new(name, ip, row.get("port")?.parse().ok()?).ok()
 }
 
 /// Where the server gets its node list from, as `stats cluster` names it (such as `file`, `dns` or `etcd`). Empty if

@@ -113,6 +113,7 @@ impl GlobalOptions {
             let prefixes = self.unhashed_prefix.iter();
             context.unhashed = prefixes.map(|prefix| prefix.to_vec()).collect();
         }
+        context.chosen_timeout = self.timeout.or(context.chosen_timeout);
         let access = &mut context.access;
         access.timeout = self.timeout.unwrap_or(access.timeout);
         access.binary |= self.binary;

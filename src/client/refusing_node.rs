@@ -5,10 +5,8 @@
 //! commands that only diagnose.
 
 use super::error::is_timeout;
-use super::pair::PairStats;
-use super::{Address, CliContext, ClientError, distinct_addresses};
-use crate::cluster::Node;
-use crate::report::figures::{Report, ReportRow};
+use super::{Address, CliContext, ClientError, node_lists};
+use crate::report::figures::Report;
 
 pub(super) struct RefusingNode {
     server: Address,
@@ -40,16 +38,8 @@ impl RefusingNode {
 
     /// The nodes that this node lists, and the node itself, whose name may lead to another process.
     pub(super) fn all_nodes(self, context: &CliContext) -> Vec<Address> {
-        let node = |row: &ReportRow<'_>| {
-            let ip = row.get("ip")?.parse().ok();
-            Node::new(row.get("name")?, ip, row.get("port")?.parse().ok()?).ok()
-        };
-        let nodes: Vec<Node> = self.report.rows("node").iter().filter_map(node).collect();
-        context.accept_names_of(&nodes);
-        let mut addresses = match PairStats::from_report(self.report) {
-            Ok(pair) => pair.addresses(),
-            Err(_) => distinct_addresses(&nodes),
-        };
+        let listed = node_lists::reported_nodes(context, &self.report).into_iter();
+        let mut addresses: Vec<Address> = listed.map(|it| node_lists::address(&it.node)).collect();
         if !addresses.contains(&self.server) {
             addresses.insert(0, self.server);
         }

@@ -200,6 +200,38 @@ pub(crate) const BIG_KEYS: List = List {
     ..LIST
 };
 
+/// [`HOT_KEYS`] of several servers. `+1` after a server means that another one lists the key too.
+#[cfg(feature = "client")]
+pub(crate) const MERGED_HOT_KEYS: List = List {
+    columns: columns! {
+        "key" "Key" "";
+        "requests_per_s" "Requests/s" "";
+        "share_percent" "Share" "";
+        "server" "Server" "";
+        "hits_per_s" "Hits/s" "";
+        "misses_per_s" "Misses/s" "";
+        "writes_per_s" "Writes/s" "";
+        "deletes_per_s" "Deletes/s" "";
+        "value_size_max" "Largest value" "";
+    },
+    ..HOT_KEYS
+};
+
+/// [`BIG_KEYS`] of several servers, whose slab classes need not match.
+#[cfg(feature = "client")]
+pub(crate) const MERGED_BIG_KEYS: List = List {
+    columns: columns! {
+        "key" "Key" "";
+        "size" "Memory" "";
+        "value_size" "Value" "";
+        "server" "Server" "";
+        "ttl_s" "TTL" "";
+        "idle_s" "Idle" "";
+        "fetched" "Fetched" "";
+    },
+    ..BIG_KEYS
+};
+
 pub(crate) const WORKERS: List = List {
     id: "workers",
     title: "Workers",
@@ -270,6 +302,29 @@ pub(crate) const TOP: List = List {
     ..LIST
 };
 
+/// The columns of `larder status`.
+#[cfg(feature = "client")]
+pub(crate) const STATUS: List = List {
+    columns: columns! {
+        "name" "Node" "the table omits port 11211 and a shared domain; * marks a node whose settings differ";
+        "version" "Version" "of larderd or memcached";
+        "role" "Role" "primary or standby; outside a pair, only JSON has it, as shard or single";
+        "memory_bytes" "Memory" "memory in use, and the limit (-m), which is memory_limit_bytes in JSON";
+        "requests_per_s" "Req/s" "requests of any kind, over the last minute; for memcached, gets and sets in one second";
+        "hit_percent" "Hits" "share of gets that found their key, in that time";
+        "replication" "Sync" "worst state of replication with a peer: current, filling (resync or lag), paused (rebalancing), other-settings or apart (no connection)";
+        "restart" "Restart" "whether the node may restart now without losing replicated items: yes, no or unknown; without replication -, or unreplicated in JSON";
+        "verdict" "Verdict" "as in `larder doctor`; the table shows the state instead, unless that is up";
+        "state" "" "up, refusing (it resets the connections of clients), down, timeout or error";
+        "error" "" "why the node could not be read";
+        "restart_obstacle" "" "the reason for no or unknown";
+        "differs" "" "any of memory_limit, item_size_max, evictions, lru_policy, replication_rules and version";
+        "server" "" "address at which the node was asked";
+        "program" "" "name and version of the program";
+    },
+    ..LIST
+};
+
 pub(crate) const SIZES: List = List {
     id: "sizes",
     title: "Hit ratio with less or more memory",
@@ -312,9 +367,18 @@ pub(crate) const PREFIX_MEMORY: List = List {
     title: "Memory by key prefix",
     about: "Keys grouped by the part before the delimiter (-D). A prefix with a share above 80 % is broken down further.",
     empty: "No items.",
-    summary: |report, _| match report.number("sampled_items") {
-        0 => String::new(),
-        items => format!("Estimated from {}.", counted(items, "item")),
+    summary: |report, _| match (report.number("sampled_items"), report.number("replicas")) {
+        (0, 0) => String::new(),
+        (items, 0) => format!("Estimated from {}.", counted(items, "item")),
+        (sampled, replicas) => format!(
+            "{} {}, so a replicated item counts twice.",
+            if sampled == 0 {
+                "Includes"
+            } else {
+                "Estimated from a sample. Includes"
+            },
+            counted(replicas, "replica")
+        ),
     },
     columns: columns! {
         "prefix" "Prefix" "empty for keys without a delimiter";
@@ -358,7 +422,7 @@ pub(crate) const CLUSTER: List = List {
                 format!("Node list version {version}, source etcd.{reason}")
             }
             (source, _) => format!(
-                "Node list version {version}, source {source}. `larder --cluster top` shows the load of all nodes."
+                "Node list version {version}, source {source}. `larder status` shows the health of all nodes."
             ),
         };
         list + &replication_problem(report).unwrap_or_default()

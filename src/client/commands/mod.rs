@@ -7,14 +7,16 @@
 //! * `items.rs`: `get`, `set` and the other single-item commands, and `flush`.
 //! * `keys.rs`: `keys` and `inspect`.
 //! * `backup/`: `dump`, `load` and `snapshot`.
-//! * `inspect/`: commands that report on a server, such as `stats`, `top` and `doctor`.
+//! * `inspect/`: commands that report on a server, such as `status`, `top` and `doctor`.
 //! * `tune.rs`: `tune`.
 //! * `bench/`: the front end of the load generator.
 //! * `cluster/`: the subcommands of `larder cluster`.
+//! * `completions.rs`: `completions`.
 
 mod backup;
 pub(super) mod bench;
 pub(super) mod cluster;
+pub(super) mod completions;
 pub(super) mod inspect;
 pub(super) mod items;
 pub(super) mod keys;
@@ -34,7 +36,7 @@ use crate::VERSION;
 use crate::protocol::client::StorageCommand;
 use crate::report::lists;
 use backup::{dump, load, snapshot};
-use inspect::{clients, diagnosis, info, latency, monitor, size, stats, top};
+use inspect::{clients, diagnosis, info, latency, monitor, size, stats, status, top};
 
 /// Help for the commands that need a complete listing.
 const STALLED_LISTING: &str = "\
@@ -86,6 +88,13 @@ impl CommandLine {
     }
 }
 
+/// Whether the words include `--json`. Unlike the parser, this also works for an invalid command line.
+pub(super) fn asks_for_json(words: &[OsString]) -> bool {
+    let options = words.iter().take_while(|word| *word != "--");
+    let mut options = options.filter_map(|word| word.to_str());
+    options.any(|word| word.starts_with("--j") && "--json".starts_with(word))
+}
+
 /// Treats a trailing `-h` as `--help`. Anywhere else, `-h` takes a host name.
 fn help_instead_of_h(mut words: Vec<OsString>) -> Vec<OsString> {
     if !words.iter().any(|word| word == "--")
@@ -97,11 +106,12 @@ fn help_instead_of_h(mut words: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Headings of the command list in the help, each with the first command in its group.
-const GROUPS: [(&str, &str); 4] = [
+const GROUPS: [(&str, &str); 5] = [
     ("Items", "get"),
     ("All items", "keys"),
     ("Servers", "ping"),
     ("Load tests and clusters", "bench"),
+    ("Shell", "completions"),
 ];
 
 /// Returns the clap definition used for parsing, the manual page and shell completions.
@@ -166,7 +176,7 @@ pub(super) fn command_list(command: &clap::Command) -> String {
         let about = inner.get_about().map(ToString::to_string);
         let _ = write!(
             text,
-            "  {:<9} {}",
+            "  {:<11} {}",
             inner.get_name(),
             about.unwrap_or_default()
         );
@@ -382,6 +392,19 @@ Examples:
   larder ping
   larder ping --json")]
     Ping,
+    /// Show every node of a cluster or pair, and whether it may restart now
+    #[command(after_help = help(&lists::STATUS, "\
+The command needs no --cluster, and its --timeout defaults to 2 seconds. It fails if a node does not answer or refuses \
+clients, but not because of a verdict.
+
+Only one node may restart at a time. After a restart, also wait until your clients use the node again, which no node \
+can see. Without replication, --wait only waits until all nodes answer and no rebalance is running.
+
+Examples:
+  larder status
+  larder status --wait
+  larder status --json"))]
+    Status(status::StatusArgs),
     /// Summarize a server: program, memory, hit ratio, connections
     #[command(
         after_help = "`larder stats` prints all statistics.\n\nExamples:\n  larder info\n  larder info --json"
@@ -401,6 +424,9 @@ The first line is the verdict, and the most urgent diagnosis follows. The exit c
 critical problems. Notes and silenced checks do not affect the exit code. To silence a check permanently, use \
 larderd's own --silence. This command changes nothing on the server. It checks open files, memory and CPU cores only \
 when it runs on the server's host.
+
+With several servers, each diagnosis is listed once with its servers. --cluster also warns if the nodes differ in -m, \
+-I, eviction policy, replication rules or version.
 
 Examples:
   larder doctor
@@ -480,6 +506,14 @@ Examples:
     /// Show or rebalance the nodes of a cluster, and find the node of a key
     #[command(subcommand, after_help = "Example:\n  larder cluster nodes")]
     Cluster(cluster::ClusterCommand),
+    /// Print the script that completes commands and options in a shell
+    #[command(after_help = "\
+The packages install these scripts. Without a package, add `source <(larder completions bash)` to ~/.bashrc, the same \
+with zsh to ~/.zshrc, or `larder completions fish | source` to config.fish.
+
+Example:
+  larder completions bash")]
+    Completions(completions::CompletionsArgs),
 }
 
 impl CliCommand {
@@ -510,6 +544,7 @@ impl CliCommand {
             Self::Stats(stats) => stats::stats(context, &stats),
             Self::Version => stats::version(context),
             Self::Ping => info::ping(context),
+            Self::Status(options) => status::run(context, &options),
             Self::Info => info::info(context),
             Self::Top(top) => top::run(context, &top),
             Self::Doctor(options) => diagnosis::run(context, &options),
@@ -525,6 +560,7 @@ impl CliCommand {
             Self::Monitor(monitor) => monitor::run(context, &monitor),
             Self::Bench(bench) => bench::run(context, &bench),
             Self::Cluster(command) => cluster::run(context, &command),
+            Self::Completions(options) => completions::run(context, &options),
         }
     }
 }

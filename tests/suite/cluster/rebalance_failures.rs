@@ -8,6 +8,7 @@ use super::rebalance::{
     LastingServer, ListClient, REFRESH, RunningChange, await_items, check, cluster, connect, count,
     fill, filled, name, node, owner, start_join, start_on,
 };
+use crate::cli_status::{column, status};
 use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
@@ -122,6 +123,8 @@ fn clean_abandons_a_join_that_was_killed_before_the_publication() {
     change.signal(Signal::KILL);
     change.end();
     await_interruption(&old);
+    let (nodes, _) = status(&name(&old), &[]);
+    assert_eq!(column(&nodes, "restart"), ["no"], "{nodes}");
     let report = doctor(&old);
     assert!(
         report.contains("a rebalance was interrupted") && !report.contains(CLOSED),

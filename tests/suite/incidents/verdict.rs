@@ -141,7 +141,7 @@ fn among_several_servers_the_one_with_a_problem_comes_first() {
     let servers = format!("{},{public}", healthy.address());
     let output = larder(&servers, &["doctor"], b"");
     let text = String::from_utf8_lossy(&output.stdout);
-    let start = format!("CRITICAL: 1 of 2 servers: {public}\n\n{public}\nCRITICAL: ");
+    let start = format!("CRITICAL: 1 of 2 servers: {public}\n\ncritical  access: ");
     assert!(text.starts_with(&start), "{text}");
     assert_eq!(output.status.code(), Some(8));
 }

@@ -14,26 +14,31 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
+use super::inspect::overview::own_row;
 use crate::client::key::{Key, shown};
 use crate::client::node_lists;
-use crate::client::node_lists::{Membership, node_list};
+use crate::client::node_lists::node_list;
 use crate::client::output::report::{align, help, list_text, number_or_text};
 use crate::client::pair::PairStats;
 use crate::client::rebalance;
 use crate::client::rebalance::{RebalanceArgs, Resumed};
 use crate::client::refusing_node::RefusingNode;
 use crate::client::{
-    CliContext, ClientConnection, ClientError, ClientResult, CommandOutput, seconds,
+    CliContext, ClientConnection, ClientError, ClientResult, CommandOutput, ConnectOptions,
+    parallel, seconds,
 };
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
 use crate::protocol::ProtocolError;
-use crate::report::figures::Report;
+use crate::report::figures::{Report, ReportRow};
 use crate::report::lists;
 use node_argument::NodeArgument;
 
 /// How many times to try changing the list when other clients are changing it concurrently.
 const CHANGE_ATTEMPTS: usize = 10;
+
+/// How long `nodes` waits for the load of another node, which may be frozen.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 macro_rules! rebalance_help {
     () => {
@@ -303,20 +308,20 @@ fn expect_can_join(context: &CliContext, node: &Node) -> ClientResult<()> {
 }
 
 fn nodes(context: &CliContext) -> ClientResult<()> {
-    let connection = context.connect();
-    let output = match connection.and_then(|mut it| node_lists::membership(&mut it)) {
-        Ok(Membership::Cluster(node_list)) => cluster_nodes(&cluster_report(context, &node_list)?),
-        Ok(Membership::Pair(pair)) => pair_nodes(&pair),
-        Err(error) => {
-            let node = RefusingNode::find(context, &error).ok_or(error)?;
-            context.warn(&node.warning());
-            match PairStats::from_report(node.report) {
-                Ok(pair) => pair_nodes(&pair),
-                Err(report) => cluster_nodes(&report),
-            }
-        }
+    let read = |mut connection: ClientConnection| {
+        // This fails on a server without a node list, and on a node that refuses clients.
+        node_lists::membership(&mut connection)?;
+        node_lists::cluster_report(&mut connection)
     };
-    context.show(output)
+    let report = context.connect().and_then(read).or_else(|error| {
+        let node = RefusingNode::find(context, &error).ok_or(error)?;
+        context.warn(&node.warning());
+        ClientResult::Ok(node.report)
+    })?;
+    context.show(match PairStats::from_report(report) {
+        Ok(pair) => pair_nodes(&pair),
+        Err(report) => cluster_nodes(context, &report),
+    })
 }
 
 fn pair_nodes(pair: &PairStats) -> CommandOutput {
@@ -324,23 +329,31 @@ fn pair_nodes(pair: &PairStats) -> CommandOutput {
     (text, json!({ "pair": pair.json(), "nodes": nodes }))
 }
 
-fn cluster_report(context: &CliContext, node_list: &NodeList) -> ClientResult<Report> {
-    let mut report = context.connect()?.stats(&[b"cluster"]).unwrap_or_default();
-    // ElastiCache and memcached do not have this report.
-    if report.0.is_empty() {
-        report.add("config_version", node_list.version());
-        for (index, node) in node_list.nodes().iter().enumerate() {
-            let ip = node.ip().map(|ip| ip.to_string());
-            report.add(format!("node:{index}:name"), node.name());
-            report.add(format!("node:{index}:ip"), ip.unwrap_or_default());
-            report.add(format!("node:{index}:port"), node.port());
-        }
+/// Asks a reachable node for its load, which other nodes know only through etcd. Any failure leaves its cells empty.
+fn ask_for_load(context: &CliContext, row: &ReportRow<'_>) -> Option<Report> {
+    let is_missing = row.get("state") == Some("reachable") && row.get("memory_percent").is_none();
+    // JSON does not have the load.
+    if !is_missing || context.json {
+        return None;
     }
-    Ok(report)
+    let access = ConnectOptions {
+        timeout: context.access.timeout.min(LOAD_TIMEOUT),
+        ..context.access.clone()
+    };
+    let address = node_lists::address(&node_lists::node_in(row)?);
+    let mut connection = ClientConnection::open(&address, &access).ok()?;
+    connection.stats(&[b"cluster"]).ok()
 }
 
-fn cluster_nodes(report: &Report) -> CommandOutput {
-    let rows = report.rows("node");
+fn cluster_nodes(context: &CliContext, report: &Report) -> CommandOutput {
+    let loads = parallel::map(report.rows("node"), |row| ask_for_load(context, &row));
+    let mut rows = report.rows("node");
+    for (row, load) in rows.iter_mut().zip(&loads) {
+        let fields = load.iter().filter_map(own_row).flat_map(|own| own.figures);
+        let is_load = |name| matches!(name, "requests_per_s" | "hit_percent" | "memory_percent");
+        row.figures
+            .extend(fields.filter(|(name, _)| is_load(*name)));
+    }
     let nodes = rows.iter().map(|node| {
         let [name, ip, state] = ["name", "ip", "state"].map(|name| node.get(name).unwrap_or_default());
         let since = node.get("since").and_then(|since| since.parse::<i64>().ok());

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use serde_json::json;
 
+use super::overview::{Overview, percent, program_name};
 use crate::client::pair::PairStats;
-use crate::client::{CliContext, ClientConnection, ClientResult};
-use crate::report::figures::Report;
+use crate::client::{CliContext, ClientConnection, ClientResult, CommandOutput};
 use crate::report::units;
 
 pub(crate) fn ping(context: &CliContext) -> ClientResult<()> {
@@ -28,106 +28,82 @@ pub(crate) fn program(connection: &mut ClientConnection) -> ClientResult<String>
     Ok(program_name(&version, &larder))
 }
 
-/// Returns `larderd VERSION` or `memcached VERSION`. The `larder` argument is the reply to `stats larder`, which is
-/// empty for memcached.
-fn program_name(version: &str, larder: &Report) -> String {
-    match larder.get("version") {
-        Some(own) => format!("larderd {own}"),
-        None => format!("memcached {version}"),
-    }
-}
-
 pub(crate) fn info(context: &CliContext) -> ClientResult<()> {
-    context.each(|_, connection| {
-        let general = connection.stats(&[])?;
-        let larder = connection.stats_if_any(&[b"larder"])?;
-        let pair = match larder.get("version") {
-            Some(_) => PairStats::read(connection)?,
-            None => None,
-        };
-        let number = |name| general.number(name);
-        let program = program_name(general.word("version"), &larder);
-        let memory = memory_in_use(&general, &larder);
-        let limit = number("limit_maxbytes");
-        let hits = number("get_hits");
-        let misses = number("get_misses");
-        let hit_percent = percent(hits, hits + misses);
-        let size = |bytes: u64| units::size(bytes as f64);
-        let count = |name| units::count(number(name));
-        let used = percent(memory, limit).unwrap_or(0.0);
-        let mut memory_text = format!("{} of {}, {used:.1} %", size(memory), size(limit));
-        let saved = larder.number("compression_saves");
-        if saved > 0 {
-            memory_text += &format!("; compression saves {}", size(saved));
-        }
-        let items = format!("{}, {}", count("curr_items"), size(number("bytes")));
-        let connections = format!(
-            "{} of {}",
-            count("curr_connections"),
-            count("max_connections")
-        );
-        let ratio = match hit_percent {
-            Some(percent) => format!("{percent:.1} %"),
-            None => "-, no key was read yet".to_owned(),
-        };
-        let lines = [
-            ("program", format!("{program}, process {}", number("pid"))),
-            ("uptime", units::duration_s(number("uptime"))),
-            ("items", items),
-            ("memory", memory_text),
-            ("evictions", count("evictions")),
-            ("hit ratio", ratio),
-            ("reads", format!("{} keys", units::count(hits + misses))),
-            ("writes", count("cmd_set")),
-            ("connections", connections),
-            ("received", size(number("bytes_read"))),
-            ("sent", size(number("bytes_written"))),
-            ("threads", count("threads")),
-        ];
-        let pair_lines = pair.iter().flat_map(PairStats::summary);
-        let lines = lines.into_iter().chain(pair_lines);
-        let lines = lines.map(|(title, words)| format!("{title:<12} {words}\n"));
-        let text: String = lines.collect();
-        let mut json = json!({
-            "program": program,
-            "pid": number("pid"),
-            "uptime_s": number("uptime"),
-            "items": number("curr_items"),
-            "memory_bytes": memory,
-            "memory_limit_bytes": limit,
-            "compression_saves_bytes": saved,
-            "evictions": number("evictions"),
-            "hit_percent": hit_percent,
-            "hits": hits,
-            "misses": misses,
-            "writes": number("cmd_set"),
-            "connections": number("curr_connections"),
-            "connections_max": number("max_connections"),
-            "received_bytes": number("bytes_read"),
-            "sent_bytes": number("bytes_written"),
-            "threads": number("threads"),
-        });
-        if let Some(pair) = &pair {
-            json["pair"] = pair.json();
-        }
-        Ok((text, json))
-    })
+    let nodes = context.nodes_to_inspect()?;
+    context.show_each(&nodes, context.ask_all(&nodes, |_, it| summarize(it)))
 }
 
-/// Returns the memory that is not available for new items, as the admin page counts it: items, their chunk padding, and
-/// the index. For memcached, only the size of the items is known.
-pub(crate) fn memory_in_use(general: &Report, larder: &Report) -> u64 {
-    let free = larder.number("free_pages") * larder.number("page_size");
-    let pages = larder
-        .get("malloced_bytes")
-        .and_then(|text| text.parse().ok());
-    pages.map_or_else(
-        || general.number("bytes"),
-        |bytes: u64| bytes.saturating_sub(free),
-    )
-}
-
-/// `None` if the whole is 0.
-pub(crate) fn percent(part: u64, whole: u64) -> Option<f64> {
-    (whole > 0).then(|| part as f64 / whole as f64 * 100.0)
+fn summarize(connection: &mut ClientConnection) -> ClientResult<CommandOutput> {
+    let overview = Overview::read(connection)?;
+    let pair = if overview.is_larderd() {
+        PairStats::read(connection)?
+    } else {
+        None
+    };
+    let number = |name| overview.general.number(name);
+    let program = overview.program();
+    let memory = overview.memory_in_use();
+    let limit = overview.memory_limit();
+    let hits = number("get_hits");
+    let misses = number("get_misses");
+    let hit_percent = percent(hits, hits + misses);
+    let size = |bytes: u64| units::size(bytes as f64);
+    let count = |name| units::count(number(name));
+    let used = percent(memory, limit).unwrap_or(0.0);
+    let mut memory_text = format!("{} of {}, {used:.1} %", size(memory), size(limit));
+    let saved = overview.larder.number("compression_saves");
+    if saved > 0 {
+        memory_text += &format!("; compression saves {}", size(saved));
+    }
+    let items = format!("{}, {}", count("curr_items"), size(number("bytes")));
+    let connections = format!(
+        "{} of {}",
+        count("curr_connections"),
+        count("max_connections")
+    );
+    let ratio = match hit_percent {
+        Some(percent) => format!("{percent:.1} %"),
+        None => "-, no key was read yet".to_owned(),
+    };
+    let lines = [
+        ("program", format!("{program}, process {}", number("pid"))),
+        ("uptime", units::duration_s(number("uptime"))),
+        ("items", items),
+        ("memory", memory_text),
+        ("evictions", count("evictions")),
+        ("hit ratio", ratio),
+        ("reads", format!("{} keys", units::count(hits + misses))),
+        ("writes", count("cmd_set")),
+        ("connections", connections),
+        ("received", size(number("bytes_read"))),
+        ("sent", size(number("bytes_written"))),
+        ("threads", count("threads")),
+    ];
+    let pair_lines = pair.iter().flat_map(PairStats::summary);
+    let lines = lines.into_iter().chain(pair_lines);
+    let lines = lines.map(|(title, words)| format!("{title:<12} {words}\n"));
+    let text: String = lines.collect();
+    let mut json = json!({
+        "program": program,
+        "pid": number("pid"),
+        "uptime_s": number("uptime"),
+        "items": number("curr_items"),
+        "memory_bytes": memory,
+        "memory_limit_bytes": limit,
+        "compression_saves_bytes": saved,
+        "evictions": number("evictions"),
+        "hit_percent": hit_percent,
+        "hits": hits,
+        "misses": misses,
+        "writes": number("cmd_set"),
+        "connections": number("curr_connections"),
+        "connections_max": number("max_connections"),
+        "received_bytes": number("bytes_read"),
+        "sent_bytes": number("bytes_written"),
+        "threads": number("threads"),
+    });
+    if let Some(pair) = &pair {
+        json["pair"] = pair.json();
+    }
+    Ok((text, json))
 }

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{Pair, Role};
+use crate::cli_status::{cell, column, status};
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
@@ -115,15 +116,39 @@ fn doctor_says_within_two_minutes_that_a_blocked_health_check_prevents_failover(
 }
 
 #[test]
+fn status_shows_both_roles_and_waits_for_a_restarted_node() {
+    let mut pair = Pair::start(&[]);
+    let [primary, standby] = Role::BOTH.map(|role| pair.address(role).to_string());
+    larder_ok(&primary, &["set", "session:1", "1"]);
+    pair.await_stat(Role::Standby, "pair_replicas", "1");
+    for (role, other) in [(Role::Primary, &standby), (Role::Standby, &primary)] {
+        let nodes = larder_json(other, &["status", "--wait"]);
+        assert_eq!(column(&nodes, "role"), ["primary", "standby"]);
+        assert_eq!(column(&nodes, "restart"), ["yes", "yes"]);
+        pair.stop(role, Signal::KILL);
+        let (nodes, code) = status(other, &[]);
+        assert_eq!(code, Some(3));
+        assert!(!column(&nodes, "restart").contains(&"yes"), "{nodes}");
+        pair.start_node(role, &[]);
+    }
+    let table = larder_ok(&standby, &["status", "--wait"]);
+    assert!(table.contains(" ROLE "), "{table}");
+    assert!(table.lines().all(|line| line.len() <= 80), "{table}");
+    assert_eq!(larder_ok(&primary, &["get", "session:1"]), "1");
+
+    let big = larder_ok(&standby, &["--cluster", "bigkeys"]);
+    assert_eq!(big.matches("session:1").count(), 1, "{big}");
+    let prefixes = larder_ok(&standby, &["--cluster", "size", "--by-prefix"]);
+    assert_eq!(cell(&prefixes, "session", 4), "1", "{prefixes}");
+    let doctor = larder(&standby, &["--cluster", "doctor", "--all"], b"").stdout;
+    assert!(String::from_utf8_lossy(&doctor).contains("on all 2 servers"));
+}
+
+#[test]
 fn commands_report_on_both_nodes_and_see_each_item_once() {
     let pair = Pair::start(&[]);
     let [primary, standby] = Role::BOTH.map(|role| pair.address(role).to_string());
-    for command in [
-        &["doctor"][..],
-        &["info"],
-        &["stats"],
-        &["ping", "--binary"],
-    ] {
+    for command in [&["info"][..], &["stats"], &["ping", "--binary"]] {
         let output = larder(&standby, &[command, &["--cluster"]].concat(), b"");
         let text = String::from_utf8_lossy(&output.stdout);
         for node in [&primary, &standby] {

@@ -12,6 +12,7 @@ mod keys;
 mod large;
 mod names;
 mod nodes;
+mod one_view;
 mod peer_errors;
 pub(super) mod proxy;
 mod rebalancing;

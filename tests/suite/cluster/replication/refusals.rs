@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use super::clients::Sessions;
 use super::names::NamedPair;
 use crate::admin::{admin_address, get};
+use crate::cli_status::{column, status};
 use crate::cluster::fresh_address;
 use crate::support::cli::larder;
 use crate::support::process::{test_timeout_s, wait_until};
@@ -87,9 +88,9 @@ fn assert_looks_dead(node: Server, address: SocketAddr, refusal: &str, cause: &s
             "{refusal}: {request}"
         );
     }
-    let status = |path| get(admin_address(&node), path).status;
+    let code_of = |path| get(admin_address(&node), path).status;
     assert_eq!(
-        [status("/readyz"), status("/healthz")],
+        [code_of("/readyz"), code_of("/healthz")],
         [503, 200],
         "{refusal}"
     );
@@ -99,6 +100,10 @@ fn assert_looks_dead(node: Server, address: SocketAddr, refusal: &str, cause: &s
         let words: Vec<_> = diagnosis.split_whitespace().collect();
         assert!(words.join(" ").contains(cause), "{command:?}: {diagnosis}");
     }
+    let (nodes, code) = status(&address.to_string(), &[]);
+    assert_ne!(code, Some(0));
+    assert!(column(&nodes, "state").contains(&"refusing"), "{nodes}");
+    assert!(!column(&nodes, "restart").contains(&"yes"), "{nodes}");
     let nodes = larder(&address.to_string(), &["cluster", "nodes"], b"");
     let errors = String::from_utf8_lossy(&nodes.stderr);
     assert!(nodes.status.success(), "{errors}");

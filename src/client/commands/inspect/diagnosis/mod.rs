@@ -1,9 +1,10 @@
 //! `larder doctor`: diagnoses a server and suggests fixes.
 //!
 //! The checks are in [`crate::diagnosis`]. `collect.rs` reads their input from a larderd or memcached, and `output.rs`
-//! formats their results. This file visits the servers and decides the exit code.
+//! formats their results. `differences.rs` compares the nodes of a cluster. This file decides the exit code.
 
-mod collect;
+pub(super) mod collect;
+pub(super) mod differences;
 mod output;
 
 use std::cmp::Reverse;
@@ -12,7 +13,6 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 
 use crate::client::error::is_timeout;
-use crate::client::refusing_node::RefusingNode;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::diagnosis::{self, CheckName, Diagnosis, Severity};
 
@@ -22,66 +22,91 @@ pub(crate) struct DoctorArgs {
     #[arg(long, value_name = "CHECK", value_delimiter = ',')]
     #[arg(value_parser = PossibleValuesParser::new(CheckName::ALL.map(CheckName::name)))]
     silence: Vec<String>,
+    /// With several servers, also list the checks that passed, and what each server has seen
+    #[arg(long)]
+    all: bool,
 }
 
 /// The diagnoses of one server.
 struct Examination {
     server: Address,
     diagnoses: Vec<Diagnosis>,
+    outcome: Outcome,
 }
 
-impl Examination {
-    fn worst(&self) -> Severity {
-        let severities = self.diagnoses.iter().map(|diagnosis| diagnosis.severity);
-        severities.max().unwrap_or(Severity::Fine)
-    }
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Outcome {
+    Examined,
+    /// The connection was refused, or there is no route to the host.
+    Down,
+    /// The server may be running, but could not be read.
+    Unreadable,
+}
+
+fn worst(diagnoses: &[Diagnosis]) -> Severity {
+    let severities = diagnoses.iter().map(|diagnosis| diagnosis.severity);
+    severities.max().unwrap_or(Severity::Fine)
 }
 
 pub(crate) fn run(context: &CliContext, options: &DoctorArgs) -> ClientResult<()> {
-    let servers = context.all_nodes().or_else(|error| {
-        let node = RefusingNode::find(context, &error).ok_or(error)?;
-        Ok(node.all_nodes(context))
-    });
-    let servers = match servers {
+    let servers = match context.nodes_to_inspect() {
         Ok(servers) => servers,
         // With `--cluster`, no server has sent its node list. The error is that of the last one.
         Err(error) => {
-            if let Some(server) = context.servers.last() {
-                show_outage(context, server, &error)?;
-            }
+            show_outage(context, &error)?;
             return Err(error);
         }
     };
+    let readings = collect::read_with_peers(context, &servers);
+    // Servers that were only named together need not have anything in common.
+    let differences = if context.cluster {
+        let named = servers.iter().zip(&readings);
+        let named = named.filter_map(|(server, it)| Some((server.to_string(), it.as_ref().ok()?)));
+        differences::compare(&named.collect::<Vec<_>>())
+    } else {
+        Vec::new()
+    };
     let mut examinations = Vec::new();
     let mut failed = Vec::new();
-    for server in &servers {
-        let metrics = context.ask(server, |connection| {
-            collect::metrics(context, server, connection)
-        });
-        let diagnoses = match metrics {
-            Ok(mut metrics) => {
+    for (server, reading) in servers.iter().zip(readings) {
+        let (outcome, diagnoses) = match reading {
+            Ok(collect::Reading { mut metrics, .. }) => {
                 metrics.silenced.extend_from_slice(&options.silence);
-                diagnosis::examine(&metrics)
+                let mut diagnoses = diagnosis::examine(&metrics);
+                differences::report(&differences, &server.to_string(), &metrics, &mut diagnoses);
+                (Outcome::Examined, diagnoses)
             }
             Err(error) if servers.len() == 1 => {
-                show_outage(context, server, &error)?;
+                show_outage(context, &error)?;
                 return Err(error);
             }
             Err(error) => {
+                let outcome = if error.is_down() {
+                    Outcome::Down
+                } else {
+                    Outcome::Unreadable
+                };
                 let diagnosis = outage(&error).unwrap_or_else(|| unreadable(&error));
                 context.record_server_failure(&servers, server, error, &mut failed)?;
-                vec![diagnosis]
+                (outcome, vec![diagnosis])
             }
         };
-        let server = server.clone();
-        examinations.push(Examination { server, diagnoses });
+        examinations.push(Examination {
+            server: server.clone(),
+            diagnoses,
+            outcome,
+        });
     }
     // Servers with problems come first, and the others keep their order.
-    examinations.sort_by_key(|examination| Reverse(examination.worst().max(Severity::Note)));
-    output::show(context, &examinations)?;
+    examinations
+        .sort_by_key(|examination| Reverse(worst(&examination.diagnoses).max(Severity::Note)));
+    match &examinations[..] {
+        [only] => output::show_one(context, &only.diagnoses)?,
+        several => output::show_several(context, several, options)?,
+    }
     // A server that could not be read determines the exit code, as it does for every other command.
     ClientError::partial(failed, servers.len(), "servers")?;
-    match examinations.iter().map(Examination::worst).max() {
+    match examinations.iter().map(|it| worst(&it.diagnoses)).max() {
         None | Some(Severity::Fine | Severity::Note) => Ok(()),
         Some(Severity::Warning) => Err(ClientError::ChecksFailed { critical: false }),
         Some(Severity::Critical) => Err(ClientError::ChecksFailed { critical: true }),
@@ -90,15 +115,8 @@ pub(crate) fn run(context: &CliContext, options: &DoctorArgs) -> ClientResult<()
 
 /// Prints a diagnosis if the error is a symptom of the server. Other errors, such as a wrong address or password,
 /// already say what to do.
-fn show_outage(context: &CliContext, server: &Address, error: &ClientError) -> ClientResult<()> {
-    let Some(diagnosis) = outage(error) else {
-        return Ok(());
-    };
-    let examination = Examination {
-        server: server.clone(),
-        diagnoses: vec![diagnosis],
-    };
-    output::show(context, &[examination])
+fn show_outage(context: &CliContext, error: &ClientError) -> ClientResult<()> {
+    outage(error).map_or(Ok(()), |diagnosis| output::show_one(context, &[diagnosis]))
 }
 
 /// Diagnoses a server that appears to be running, but does not serve.
