@@ -121,12 +121,7 @@ impl ClientError {
 
     /// Prints the error, or the requested help, and returns the exit code. `location` is a prefix that names the input
     /// line, or empty.
-    pub(super) fn report(&self, location: &str) -> u8 {
-        self.report_as(location, false)
-    }
-
-    /// Like [`Self::report`], but prints an error as JSON if `is_json` is true.
-    pub(super) fn report_as(&self, location: &str, is_json: bool) -> u8 {
+    pub(super) fn report(&self, location: &str, is_json: bool) -> u8 {
         // Standard error may be closed.
         drop(match self {
             Self::CommandLine(help) if !help.use_stderr() => {

@@ -1,7 +1,7 @@
 //! The thread that looks after a node's shares during a rebalance, and its two files beside `--cluster-state`.
 //!
-//! `FILE.shares` exists only while the node has shares. `FILE.scheme` has the hashing scheme of the last rebalance. Each
-//! is a line with its format, and a line of JSON.
+//! `FILE.shares` exists only while the node has shares. `FILE.scheme` has the hashing scheme of the last rebalance.
+//! Each is a line with its format, and a line of JSON.
 
 use std::io;
 use std::path::{Path, PathBuf};

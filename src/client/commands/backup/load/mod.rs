@@ -189,7 +189,7 @@ fn report_interrupt(context: &CliContext, loader: &Arc<Mutex<ArchiveLoader>>) ->
             drop(loader.finish());
             drop(report(&context, loader, Err(ClientError::Interrupted)));
         }
-        exit(ClientError::Interrupted.report("").into());
+        exit(ClientError::Interrupted.report("", context.json).into());
     })?;
     Ok(())
 }
