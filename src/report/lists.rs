@@ -306,19 +306,19 @@ pub(crate) const TOP: List = List {
 #[cfg(feature = "client")]
 pub(crate) const STATUS: List = List {
     columns: columns! {
-        "name" "Node" "the table omits port 11211 and a shared domain; * marks a node whose settings differ";
+        "name" "Node" "the node; * marks one whose settings differ";
         "version" "Version" "of larderd or memcached";
         "role" "Role" "primary or standby; outside a pair, only JSON has it, as shard or single";
         "memory_bytes" "Memory" "memory in use, and the limit (-m), which is memory_limit_bytes in JSON";
-        "requests_per_s" "Req/s" "requests of any kind, over the last minute; for memcached, gets and sets in one second";
+        "requests_per_s" "Req/s" "over the last minute; for memcached, gets and sets in one second";
         "hit_percent" "Hits" "share of gets that found their key, in that time";
-        "replication" "Sync" "worst state of replication with a peer: current, filling (resync or lag), paused (rebalancing), other-settings or apart (no connection)";
-        "restart" "Restart" "whether the node may restart now without losing replicated items: yes, no or unknown; without replication -, or unreplicated in JSON";
-        "verdict" "Verdict" "as in `larder doctor`; the table shows the state instead, unless that is up";
-        "state" "" "up, refusing (it resets the connections of clients), down, timeout or error";
+        "replication" "Sync" "worst state of replication with a peer, as in `larder cluster nodes`";
+        "restart" "Restart" "yes, no or unknown; - without replication, or unreplicated in JSON";
+        "verdict" "Verdict" "as in `larder doctor`, or the state of a node that is not up";
+        "state" "" "up, refusing (it resets clients), down, timeout or error";
         "error" "" "why the node could not be read";
         "restart_obstacle" "" "the reason for no or unknown";
-        "differs" "" "any of memory_limit, item_size_max, evictions, lru_policy, replication_rules and version";
+        "differs" "" "the settings in which the node differs";
         "server" "" "address at which the node was asked";
         "program" "" "name and version of the program";
     },

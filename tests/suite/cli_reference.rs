@@ -119,7 +119,11 @@ impl Reference {
             };
             let heading = section.lines().next().expect("a heading");
             let (_, group) = heading.split_once(": ").expect("a group in the heading");
-            *help = help.replace(table, &format!("The columns are fields of {group}."));
+            let sentence = format!("The columns are fields of {group}.");
+            *help = match help.contains(&sentence) {
+                true => help.replace(&format!("For a pair:\n\n{table}\n\n"), ""),
+                false => help.replace(table, &sentence),
+            };
             links.push(format!("[{group}](statistics.md#{})", anchor(heading)));
         }
         links.dedup();

@@ -397,7 +397,7 @@ Examples:
 The command needs no --cluster, and its --timeout defaults to 2 seconds. It fails if a node does not answer or refuses \
 clients, but not because of a verdict.
 
-Only one node may restart at a time. After a restart, also wait until your clients use the node again, which no node \
+RESTART says whether a node may restart now without losing replicated items, but only one at a time. After a restart, also wait until your clients use the node again, which no node \
 can see. Without replication, --wait only waits until all nodes answer and no rebalance is running.
 
 Examples:
