@@ -84,7 +84,14 @@ impl ArchiveLoader {
             self.counts.replicas += 1;
             return Ok(BatchState::HasRoom);
         }
-        let target = &mut self.targets[self.router.index(&record.key)?];
+        let index = self.router.index(&record.key).map_err(|error| {
+            let advice = match self.counts.sent {
+                0 => "",
+                _ => ". The items before it are stored, so also pass --add or --replace",
+            };
+            ClientError::usage(format!("{error}{advice}"))
+        });
+        let target = &mut self.targets[index?];
         if (self.mode == LoadMode::Add && record.stale) || target.has_expired(&record) {
             self.counts.expired += 1;
             return Ok(BatchState::HasRoom);
