@@ -4,11 +4,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
-use crate::support::cli::{larder, larder_json, larder_ok, larder_with};
+use crate::support::cli::{larder, larder_fails, larder_json, larder_ok, larder_with};
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
 use crate::support::third_party::needs;
-use crate::support::{Server, path_text, text_file};
+use crate::support::{Authority, Server, path_text, text_file};
 
 /// Runs `larder status --json`, and returns its output and exit code.
 #[track_caller]
@@ -233,4 +233,11 @@ fn completions_need_no_server_and_no_password() {
         assert!(output.status.success(), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stdout).contains("hotkeys"));
     }
+}
+
+#[test]
+fn wait_gives_up_on_a_server_that_needs_tls() {
+    let authority = Authority::new();
+    let (_server, address) = Server::start_with_tls_port(&authority, &[]);
+    larder_fails(&address.to_string(), &["status", "--wait"], 4, "add --tls");
 }

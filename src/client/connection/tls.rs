@@ -114,8 +114,9 @@ fn handshake_error(error: io::Error) -> io::Error {
         return io::Error::other("TLS: the server closed the connection; is TLS enabled there?");
     }
     if is_timeout(&error) {
-        return io::Error::other(
-            "TLS: the server did not answer the handshake in time; is TLS enabled there?",
+        return io::Error::new(
+            io::ErrorKind::TimedOut,
+            "TLS: the server did not answer the handshake in time; it may hang, or lack TLS",
         );
     }
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());

@@ -11,7 +11,7 @@ use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
 use crate::support::third_party::needs;
-use crate::support::{Server, path_text, text_file};
+use crate::support::{Client, Server, path_text, text_file};
 
 /// The diagnoses of the `pair` check, one per line, with their severity and fix.
 fn diagnoses(server: &str) -> String {
@@ -142,6 +142,25 @@ fn status_shows_both_roles_and_waits_for_a_restarted_node() {
     assert_eq!(cell(&prefixes, "session", 4), "1", "{prefixes}");
     let doctor = larder(&standby, &["--cluster", "doctor", "--all"], b"").stdout;
     assert!(String::from_utf8_lossy(&doctor).contains("on all 2 servers"));
+}
+
+#[test]
+fn status_finds_that_a_slightly_smaller_standby_lacks_items() {
+    let mut pair = Pair::start(&["-m16", "-ono_compress"]);
+    pair.stop(Role::Standby, Signal::KILL);
+    pair.start_node(Role::Standby, &["-m12"]);
+    let primary = pair.address(Role::Primary).to_string();
+    larder_ok(&primary, &["status", "--wait"]);
+    let (mut client, value) = (Client::tcp(pair.address(Role::Primary)), "v".repeat(20_000));
+    for number in 0..650 {
+        client.ask(
+            format!("set k{number} 0 0 20000\r\n{value}\r\n"),
+            "STORED\r\n",
+        );
+    }
+    Client::tcp(pair.address(Role::Standby)).await_stat("evictions", |count| count >= 40);
+    larder_fails(&primary, &["status", "--wait"], 1, "have no replica");
+    assert_eq!(column(&status(&primary, &[]).0, "restart"), ["no", "yes"]);
 }
 
 #[test]

@@ -10,7 +10,7 @@ use super::{RULE, set, value};
 use crate::cli_status::{cell, column, status};
 use crate::cluster::rebalance::name;
 use crate::support::Server;
-use crate::support::cli::{command, larder, larder_json, larder_ok};
+use crate::support::cli::{command, larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
 
 #[test]
@@ -63,20 +63,71 @@ fn no_node_may_restart_while_one_lacks_the_rule() {
     assert!(String::from_utf8_lossy(&doctor).contains("rules differ: none on "));
 }
 
-#[test]
-fn a_node_whose_replicas_a_smaller_peer_has_evicted_is_not_called_safe() {
-    let mut cluster = Cluster::start(2, &[RULE, "-m64", "-ono_compress"]);
+/// Two nodes of 16 MiB, of which the second has these options too.
+fn with_peer(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(2, &[RULE, "-m16", "-ono_compress"]);
     cluster.stop(1, Signal::KILL);
-    cluster.flags[1] = "-m4".to_owned();
+    cluster
+        .flags
+        .extend(flags.iter().map(|it| (*it).to_owned()));
     cluster.resume(1);
     cluster.await_current();
+    cluster
+}
+
+/// Writes more than its memory to a node, without replication.
+fn flood(server: &Server) {
+    let (mut client, value) = (server.connect(), "v".repeat(50_000));
+    for number in 0..800 {
+        client.command(&format!("set page:{number} 0 0 50000\r\n{value}"));
+    }
+}
+
+fn store_sessions(cluster: &Cluster) {
     let mut client = cluster.servers[0].connect();
     for key in cluster.keys_of(0) {
-        set(&mut client, &key, &"v".repeat(100_000));
+        set(&mut client, &key, &"v".repeat(50_000));
     }
+    cluster.await_current();
+}
+
+/// Only the first node is at risk, and `--wait` does not wait for that to change.
+#[track_caller]
+fn assert_first_node_stays(cluster: &Cluster, answer: &str, reason: &str) {
     let first = name(&cluster.servers[0]);
-    let is_reported = || column(&status(&first, &[]).0, "restart") == ["unknown", "yes"];
-    assert!(wait_until(is_reported), "{}", status(&first, &[]).0);
+    larder_fails(&first, &["status", "--wait"], 1, reason);
+    assert_eq!(column(&status(&first, &[]).0, "restart"), [answer, "yes"]);
+}
+
+#[test]
+fn a_node_may_not_restart_if_a_smaller_peer_has_evicted_its_replicas() {
+    let cluster = with_peer(&["-m4"]);
+    store_sessions(&cluster);
+    assert_first_node_stays(&cluster, "no", "have no replica");
+}
+
+#[test]
+fn a_node_may_restart_again_once_its_evicted_replicas_have_been_replaced() {
+    let cluster = with_peer(&[]);
+    store_sessions(&cluster);
+    flood(&cluster.servers[1]);
+    assert_first_node_stays(&cluster, "no", "have no replica");
+    store_sessions(&cluster);
+    let nodes = larder_json(&name(&cluster.servers[0]), &["status", "--wait"]);
+    assert_eq!(column(&nodes, "restart"), ["yes"; 2]);
+}
+
+#[test]
+fn a_node_may_not_restart_if_a_peer_has_refused_its_replicas() {
+    let cluster = with_peer(&["-M"]);
+    flood(&cluster.servers[1]);
+    store_sessions(&cluster);
+    assert_first_node_stays(&cluster, "no", "have no replica");
+}
+
+#[test]
+fn a_node_may_not_restart_if_a_peer_has_a_lower_item_size_limit() {
+    assert_first_node_stays(&with_peer(&["-I512k"]), "unknown", "has a lower -I");
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! `larder status`: one row for each node of a cluster or pair, and whether it may restart now.
 //!
 //! `members.rs` finds the nodes. This file reads all of them at once, as `larder doctor` does. `restart.rs` decides who
-//! may restart, and `output.rs` prints the result.
+//! may restart, with the help of `replicas.rs`, and `output.rs` prints the result.
 
 mod members;
 mod output;
+mod replicas;
 mod restart;
 
+use std::io::ErrorKind;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ use super::diagnosis::differences::{self, Difference};
 use crate::client::error::is_timeout;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::cluster::config_endpoint::NodeHealth;
+use crate::cluster::replication::CopyState;
 use crate::diagnosis::metrics::cluster::ClusterMetrics;
 use crate::diagnosis::{self, VerdictState};
 use members::{Group, Member};
@@ -30,7 +33,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 pub(crate) struct StatusArgs {
-    /// Wait until all nodes are up and any one of them may restart, and then print the table
+    /// Wait until all nodes are up and any one of them may restart. Fails if waiting cannot help
     #[arg(long)]
     wait: bool,
 }
@@ -86,6 +89,10 @@ impl Node {
     fn denies_access(&self) -> bool {
         match &self.reading {
             Ok(reading) => reading.cluster().is_none(),
+            // Errors of this kind are our own, about a node that has answered, as in a TLS handshake.
+            Err(error @ (ClientError::Connect { cause, .. } | ClientError::Broken(cause))) => {
+                cause.kind() == ErrorKind::Other && !error.is_connection_limit()
+            }
             Err(error) => !error.is_connection_lost(),
         }
     }
@@ -131,7 +138,8 @@ pub(crate) fn run(context: &CliContext, options: &StatusArgs) -> ClientResult<()
     let mut status = Status::read(&context)?;
     let mut announced = String::new();
     while options.wait
-        && let Some(obstacle) = status.obstacle()
+        && let Some(row) = status.rows.iter().find(|row| row.restart.may_improve())
+        && let Some(obstacle) = row.restart.obstacle()
         && !status.rows.iter().any(|row| row.node.denies_access())
     {
         if obstacle != announced {
@@ -151,7 +159,10 @@ impl Status {
         if context.access.interrupt.is_set() {
             return Err(ClientError::Interrupted);
         }
-        let restarts: Vec<Restart> = groups.iter().flat_map(|it| restart::decide(it)).collect();
+        let restarts: Vec<Restart> = groups
+            .iter()
+            .flat_map(|it| restart::decide(context, it))
+            .collect();
         groups.iter_mut().for_each(|it| forget_failed_peers(it));
         let nodes: Vec<Node> = groups.into_iter().flatten().collect();
         let readings = nodes
@@ -220,7 +231,8 @@ fn read_groups(context: &CliContext) -> Vec<Vec<Node>> {
     groups.chain(failures.into_iter().map(alone)).collect()
 }
 
-/// A failed node has its own row, so it must not also make the verdict of every other node critical.
+/// A failed node has its own row, so it must not also make the verdict of every other node critical. Nor must one that has
+/// just returned: its links are current before the next probe of it.
 fn forget_failed_peers(nodes: &mut [Node]) {
     let failed = nodes.iter().filter(|node| node.reading.is_err());
     let failed: Vec<Address> = failed.map(|node| node.member.name.clone()).collect();
@@ -232,6 +244,8 @@ fn forget_failed_peers(nodes: &mut [Node]) {
         };
         if failed.contains(&name) {
             peer.state = Some(NodeHealth::Unknown);
+        } else if peer.link.and_then(|link| link.state) == Some(CopyState::Current) {
+            peer.state = Some(NodeHealth::Reachable);
         }
     }
 }

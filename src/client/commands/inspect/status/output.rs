@@ -230,8 +230,16 @@ fn notes(status: &Status) -> Vec<String> {
             Restart::NotReplicated => {
                 "Without replication, a restart empties a node unless it has persistence".to_owned()
             }
-            Restart::Unsafe(reason) => format!("Do not restart now: {reason}"),
-            Restart::Unknown(reason) => format!("A restart may not be safe: {reason}"),
+            Restart::SafeIfFull(percent) => format!(
+                "One node at a time may restart, but loses up to {percent}% of its replicated items, because full \
+                 nodes evict different ones"
+            ),
+            Restart::Unsafe(reason) | Restart::Lacking(reason) => {
+                format!("Do not restart now: {reason}")
+            }
+            Restart::Unknown(reason) | Restart::Unmeasured(reason) => {
+                format!("A restart may not be safe: {reason}")
+            }
         };
         notes.push(match answers.len() {
             1 => format!("{text}."),

@@ -3,75 +3,140 @@
 //! A node that restarts gets its items back from its peers, and drops the replicas that it holds for them. So every
 //! node of its cluster or pair must have answered, and each must itself report all of its links as current. One node's
 //! view is not enough: it says nothing about the links between the others, and is up to two seconds old.
+//!
+//! The peers must also have kept the replicas. If one is short of memory, `replicas.rs` measures that.
 
-use super::Node;
+use super::super::diagnosis::collect::Reading;
+use super::{Node, replicas};
+use crate::client::CliContext;
 use crate::cluster::config_endpoint::NodeHealth;
 use crate::cluster::replication::{CopyState, Membership, PairRole};
 use crate::diagnosis::metrics::cluster::{ClusterMetrics, ReplicationMetrics};
 use crate::diagnosis::metrics::pair::PairMetrics;
+use crate::limits::COPIED_VALUE_SIZE_MAX;
+
+/// The share of a node's replicated items that its peers may lack. A few are always on their way.
+const MISSING_PERCENT_MAX: usize = 1;
+
+/// The same for a node that evicts items itself, because full nodes do not evict the same ones.
+const MISSING_PERCENT_MAX_IF_FULL: usize = 25;
+
+/// A node that uses this share of its memory may have evicted or refused items. Compression frees up to a third.
+const SHORT_PERCENT_MIN: u64 = 60;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Restart {
     Safe,
     /// All nodes are up, and none has replicated items. A restart may still empty the node.
     NotReplicated,
+    /// The node and its peers are full, and they lack up to this percentage of its items.
+    SafeIfFull(usize),
     Unsafe(String),
     Unknown(String),
+    /// The peers lack items, or may lack them. Unlike with the other obstacles, waiting does not help.
+    Lacking(String),
+    Unmeasured(String),
 }
 
 impl Restart {
     pub(super) const fn name(&self) -> &'static str {
         match self {
-            Self::Safe => "yes",
+            Self::Safe | Self::SafeIfFull(_) => "yes",
             Self::NotReplicated => "unreplicated",
-            Self::Unsafe(_) => "no",
-            Self::Unknown(_) => "unknown",
+            Self::Unsafe(_) | Self::Lacking(_) => "no",
+            Self::Unknown(_) | Self::Unmeasured(_) => "unknown",
         }
     }
 
     pub(super) fn obstacle(&self) -> Option<&str> {
         match self {
-            Self::Safe | Self::NotReplicated => None,
-            Self::Unsafe(reason) | Self::Unknown(reason) => Some(reason),
+            Self::Safe | Self::SafeIfFull(_) | Self::NotReplicated => None,
+            Self::Unsafe(reason)
+            | Self::Unknown(reason)
+            | Self::Lacking(reason)
+            | Self::Unmeasured(reason) => Some(reason),
         }
+    }
+
+    pub(super) const fn may_improve(&self) -> bool {
+        matches!(self, Self::Unsafe(_) | Self::Unknown(_))
     }
 }
 
 /// Returns the answer for each node of one cluster or pair.
-pub(super) fn decide(nodes: &[Node]) -> Vec<Restart> {
+pub(super) fn decide(context: &CliContext, nodes: &[Node]) -> Vec<Restart> {
     let for_all = decide_for_all(nodes);
-    let for_one = |node: &Node| match for_all {
-        _ if node.reading.is_err() => Restart::Unknown(no_answer(node)),
-        Restart::Safe => missing_replicas(node, nodes).unwrap_or(Restart::Safe),
-        _ => for_all.clone(),
+    let readings: Vec<_> = nodes.iter().flat_map(|it| &it.reading).collect();
+    if for_all == Restart::Safe {
+        return decide_by_replicas(context, nodes, &readings);
+    }
+    let for_one = |node: &Node| match node.reading {
+        Ok(_) => for_all.clone(),
+        Err(_) => Restart::Unknown(no_answer(node)),
     };
     nodes.iter().map(for_one).collect()
 }
 
-/// Finds a peer that is in sync, but has had no room for this node's items. That peer itself may restart.
-fn missing_replicas(node: &Node, nodes: &[Node]) -> Option<Restart> {
-    if let Some(pair) = &node.cluster()?.pair {
-        let is_short = pair.role == PairRole::Primary && pair.shortfall_s.is_some();
-        let reason = "the standby holds far fewer items than the primary";
-        return is_short.then(|| Restart::Unsafe(reason.to_owned()));
+/// All links are current, and each node has its reading.
+fn decide_by_replicas(context: &CliContext, nodes: &[Node], readings: &[&Reading]) -> Vec<Restart> {
+    let mut answers = vec![Restart::Safe; nodes.len()];
+    let mut doubtful = Vec::new();
+    for (index, reading) in readings.iter().enumerate() {
+        let pair = reading.metrics.cluster.pair.as_ref();
+        if pair.is_some_and(|pair| pair.role == PairRole::Standby) {
+            continue;
+        }
+        let mut peers = (0..nodes.len()).filter(|peer| *peer != index);
+        let is_limited = |peer: &usize| replicated_size(readings[*peer]) < replicated_size(reading);
+        if let Some(peer) = peers.clone().find(is_limited) {
+            let reason = format!("{} has a lower -I", nodes[peer].name);
+            answers[index] = Restart::Unmeasured(reason);
+        } else if peers.any(|peer| may_lack_replicas(readings[peer])) {
+            doubtful.push(index);
+        }
     }
-    // Full nodes of equal size evict replicas too, but only those of items that are about to be evicted anyway.
-    let limit = |node: &Node| {
-        node.reading
-            .as_ref()
-            .map_or(0, |it| it.overview.memory_limit())
-    };
-    let has_evicted = |peer: &Node| {
-        let replication = peer.cluster().and_then(|it| it.replication.as_ref());
-        replication.is_some_and(|it| it.replicas_evicted > 0)
-    };
-    let peer = nodes
-        .iter()
-        .find(|peer| limit(peer) < limit(node) && has_evicted(peer))?;
-    Some(Restart::Unknown(format!(
-        "{} has less memory, and has evicted replicas",
-        peer.name
-    )))
+    let percents = replicas::missing_percents(context, nodes, &doubtful);
+    for (position, &index) in doubtful.iter().enumerate() {
+        let is_full = has_evicted(readings[index]) && is_short(readings[index]);
+        answers[index] = match percents.as_ref().map(|all| all[position]) {
+            Ok(..=MISSING_PERCENT_MAX) => Restart::Safe,
+            Ok(percent @ ..=MISSING_PERCENT_MAX_IF_FULL) if is_full => {
+                Restart::SafeIfFull(percent.next_multiple_of(5))
+            }
+            Ok(percent) => Restart::Lacking(format!(
+                "about {percent}% of the replicated items have no replica, because a peer was short of memory"
+            )),
+            Err(error) => Restart::Unmeasured(format!(
+                "a peer is short of memory, and its replicas cannot be checked: {error}"
+            )),
+        };
+    }
+    answers
+}
+
+/// The largest value that a node both stores and replicates.
+fn replicated_size(reading: &Reading) -> u64 {
+    let settings = reading.metrics.settings.as_ref();
+    let size = settings.map_or(u64::MAX, |settings| settings.item_size_max);
+    size.min(COPIED_VALUE_SIZE_MAX as u64)
+}
+
+fn has_evicted(reading: &Reading) -> bool {
+    reading.overview.general.number("evictions") > 0
+}
+
+fn is_short(reading: &Reading) -> bool {
+    let overview = &reading.overview;
+    overview.memory_in_use() >= overview.memory_limit() / 100 * SHORT_PERCENT_MIN
+}
+
+fn may_lack_replicas(reading: &Reading) -> bool {
+    let replication = reading.metrics.cluster.replication.as_ref();
+    let settings = reading.metrics.settings.as_ref();
+    has_evicted(reading)
+        || is_short(reading)
+        || replication.is_some_and(|it| it.replicas_evicted > 0)
+        || settings.is_some_and(|it| !it.eviction)
 }
 
 fn no_answer(node: &Node) -> String {
