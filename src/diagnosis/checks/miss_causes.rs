@@ -162,6 +162,8 @@ pub(super) fn explain_prefix(
     let cause = group.main_cause();
     explain_loss(metrics, traffic, group, cause)
         .or_else(|| explain_unstored(metrics, traffic, group, cause))
+        // A prefix with few keys may have none in the sample.
+        .or_else(|| past_dates(metrics, group.now.misses))
         .unwrap_or_else(|| unexplained(None))
 }
 
