@@ -50,20 +50,27 @@ pub(super) fn missing_percents(
 fn sample(context: &CliContext, nodes: &[Node], primary: usize) -> ClientResult<Vec<SampledKey>> {
     let address = &nodes[primary].member.address;
     let position = |address: &Address| nodes.iter().position(|it| it.member.address == *address);
-    let is_pair = nodes[primary].cluster().is_some_and(|it| it.pair.is_some());
-    let replica_of: Box<dyn Fn(&[u8]) -> Option<usize>> = if is_pair {
-        Box::new(|_| (0..nodes.len()).find(|other| *other != primary))
-    } else {
-        let mut connection = context.connect_to(address)?;
-        let list = node_lists::served(&mut connection)?;
-        let map = ReplicationRules::read(&mut connection)?.map(list.nodes());
-        let addresses = list.nodes().iter().map(node_lists::address);
-        let positions: Vec<_> = addresses.map(|it| position(&it)).collect();
-        Box::new(move |key| {
-            let found = map.find(key)?;
-            positions[found.replica].filter(|_| positions[found.primary] == Some(primary))
-        })
-    };
+    if nodes[primary].cluster().is_some_and(|it| it.pair.is_some()) {
+        let standby = (0..nodes.len()).find(|other| *other != primary);
+        return list_keys(context, address, primary, |_| standby);
+    }
+    let mut connection = context.connect_to(address)?;
+    let list = node_lists::served(&mut connection)?;
+    let map = ReplicationRules::read(&mut connection)?.map(list.nodes());
+    let addresses = list.nodes().iter().map(node_lists::address);
+    let positions: Vec<_> = addresses.map(|it| position(&it)).collect();
+    list_keys(context, address, primary, |key| {
+        let found = map.find(key)?;
+        positions[found.replica].filter(|_| positions[found.primary] == Some(primary))
+    })
+}
+
+fn list_keys(
+    context: &CliContext,
+    address: &Address,
+    primary: usize,
+    replica_of: impl Fn(&[u8]) -> Option<usize>,
+) -> ClientResult<Vec<SampledKey>> {
     let mut listing = KeyListing::begin(context, address)?;
     let deadline = Instant::now() + context.access.timeout / 4;
     let mut keys = Vec::new();
