@@ -131,6 +131,29 @@ fn a_node_may_not_restart_if_a_peer_has_a_lower_item_size_limit() {
 }
 
 #[test]
+fn a_node_may_not_restart_if_its_replicas_may_be_on_flash() {
+    let cluster = with_peer(&["-oext_page_size=2,ext_item_age=1,ext_path=FOLDER/flash:32m"]);
+    store_sessions(&cluster);
+    (cluster.servers[1].connect()).await_stat("extstore_objects_used", |count| count > 0);
+    assert_first_node_stays(&cluster, "unknown", "has items on flash");
+}
+
+#[test]
+fn wait_lists_as_many_keys_as_it_needs() {
+    let cluster = with_peer(&[]);
+    flood(&cluster.servers[1]);
+    let requests: String = (0..100_000)
+        .map(|number| format!("ms page:{number} 1 q\r\nv\r\n"))
+        .collect();
+    cluster.servers[0]
+        .connect()
+        .ask(requests + "mn\r\n", "MN\r\n");
+    let words = ["status", "--wait", "--timeout=1"];
+    let nodes = larder_json(&name(&cluster.servers[0]), &words);
+    assert_eq!(column(&nodes, "restart"), ["yes"; 2]);
+}
+
+#[test]
 fn a_node_with_rules_but_no_node_list_may_not_restart() {
     let server = Server::start_node(&[RULE]);
     let (nodes, _) = status(&name(&server), &[]);

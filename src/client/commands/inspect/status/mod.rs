@@ -135,7 +135,7 @@ struct Status {
 pub(crate) fn run(context: &CliContext, options: &StatusArgs) -> ClientResult<()> {
     let mut context = context.clone();
     context.access.timeout = context.chosen_timeout.unwrap_or(TIMEOUT_DEFAULT);
-    let mut status = Status::read(&context)?;
+    let mut status = Status::read(&context, options)?;
     let mut announced = String::new();
     while options.wait
         && let Some(row) = status.rows.iter().find(|row| row.restart.may_improve())
@@ -147,21 +147,21 @@ pub(crate) fn run(context: &CliContext, options: &StatusArgs) -> ClientResult<()
             obstacle.clone_into(&mut announced);
         }
         sleep(WAIT_INTERVAL);
-        status = Status::read(&context)?;
+        status = Status::read(&context, options)?;
     }
     output::show(&context, &status)?;
     status.into_result(options)
 }
 
 impl Status {
-    fn read(context: &CliContext) -> ClientResult<Self> {
+    fn read(context: &CliContext, options: &StatusArgs) -> ClientResult<Self> {
         let mut groups = read_groups(context);
         if context.access.interrupt.is_set() {
             return Err(ClientError::Interrupted);
         }
         let restarts: Vec<Restart> = groups
             .iter()
-            .flat_map(|it| restart::decide(context, it))
+            .flat_map(|it| restart::decide(context, it, options))
             .collect();
         groups.iter_mut().for_each(|it| forget_failed_peers(it));
         let nodes: Vec<Node> = groups.into_iter().flatten().collect();

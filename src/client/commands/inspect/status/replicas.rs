@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::Node;
+use super::{Node, StatusArgs};
 use crate::client::connection::key_listing::KeyListing;
 use crate::client::rebalance::replicas::ReplicationRules;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
@@ -30,10 +30,11 @@ pub(super) fn missing_percents(
     context: &CliContext,
     nodes: &[Node],
     primaries: &[usize],
+    options: &StatusArgs,
 ) -> ClientResult<Vec<usize>> {
     let samples = parallel::map(primaries, |&primary| {
         let address = &nodes[primary].member.address;
-        sample(context, nodes, primary).map_err(|error| error.at(address))
+        sample(context, nodes, primary, options).map_err(|error| error.at(address))
     });
     let samples = samples.into_iter().collect::<ClientResult<Vec<_>>>()?;
     let keys = samples.iter().flatten().collect();
@@ -47,19 +48,24 @@ pub(super) fn missing_percents(
     Ok(primaries.iter().zip(&samples).map(percent).collect())
 }
 
-fn sample(context: &CliContext, nodes: &[Node], primary: usize) -> ClientResult<Vec<SampledKey>> {
+fn sample(
+    context: &CliContext,
+    nodes: &[Node],
+    primary: usize,
+    options: &StatusArgs,
+) -> ClientResult<Vec<SampledKey>> {
     let address = &nodes[primary].member.address;
     let position = |address: &Address| nodes.iter().position(|it| it.member.address == *address);
     if nodes[primary].cluster().is_some_and(|it| it.pair.is_some()) {
         let standby = (0..nodes.len()).find(|other| *other != primary);
-        return list_keys(context, address, primary, |_| standby);
+        return list_keys(context, address, primary, options, |_| standby);
     }
     let mut connection = context.connect_to(address)?;
     let list = node_lists::served(&mut connection)?;
     let map = ReplicationRules::read(&mut connection)?.map(list.nodes());
     let addresses = list.nodes().iter().map(node_lists::address);
     let positions: Vec<_> = addresses.map(|it| position(&it)).collect();
-    list_keys(context, address, primary, |key| {
+    list_keys(context, address, primary, options, |key| {
         let found = map.find(key)?;
         positions[found.replica].filter(|_| positions[found.primary] == Some(primary))
     })
@@ -69,6 +75,7 @@ fn list_keys(
     context: &CliContext,
     address: &Address,
     primary: usize,
+    options: &StatusArgs,
     replica_of: impl Fn(&[u8]) -> Option<usize>,
 ) -> ClientResult<Vec<SampledKey>> {
     let mut listing = KeyListing::begin(context, address)?;
@@ -87,12 +94,12 @@ fn list_keys(
                 replica,
             });
         }
-        if Instant::now() < deadline {
+        if Instant::now() < deadline || options.wait && keys.len() < KEY_COUNT_MIN {
             continue;
         }
         if keys.len() < KEY_COUNT_MIN {
             return Err(ClientError::ConditionFailed(
-                "too few replicated keys were listed in time; raise --timeout",
+                "too few replicated keys were listed in time; use --wait",
             ));
         }
         break;

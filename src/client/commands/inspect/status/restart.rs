@@ -7,7 +7,7 @@
 //! The peers must also have kept the replicas. If one is short of memory, `replicas.rs` measures that.
 
 use super::super::diagnosis::collect::Reading;
-use super::{Node, replicas};
+use super::{Node, StatusArgs, replicas};
 use crate::client::CliContext;
 use crate::cluster::config_endpoint::NodeHealth;
 use crate::cluster::replication::{CopyState, Membership, PairRole};
@@ -64,11 +64,11 @@ impl Restart {
 }
 
 /// Returns the answer for each node of one cluster or pair.
-pub(super) fn decide(context: &CliContext, nodes: &[Node]) -> Vec<Restart> {
+pub(super) fn decide(context: &CliContext, nodes: &[Node], options: &StatusArgs) -> Vec<Restart> {
     let for_all = decide_for_all(nodes);
     let readings: Vec<_> = nodes.iter().flat_map(|it| &it.reading).collect();
     if for_all == Restart::Safe {
-        return decide_by_replicas(context, nodes, &readings);
+        return decide_by_replicas(context, nodes, &readings, options);
     }
     let for_one = |node: &Node| match node.reading {
         Ok(_) => for_all.clone(),
@@ -78,7 +78,12 @@ pub(super) fn decide(context: &CliContext, nodes: &[Node]) -> Vec<Restart> {
 }
 
 /// All links are current, and each node has its reading.
-fn decide_by_replicas(context: &CliContext, nodes: &[Node], readings: &[&Reading]) -> Vec<Restart> {
+fn decide_by_replicas(
+    context: &CliContext,
+    nodes: &[Node],
+    readings: &[&Reading],
+    options: &StatusArgs,
+) -> Vec<Restart> {
     let mut answers = vec![Restart::Safe; nodes.len()];
     let mut doubtful = Vec::new();
     for (index, reading) in readings.iter().enumerate() {
@@ -87,15 +92,17 @@ fn decide_by_replicas(context: &CliContext, nodes: &[Node], readings: &[&Reading
             continue;
         }
         let mut peers = (0..nodes.len()).filter(|peer| *peer != index);
-        let is_limited = |peer: &usize| replicated_size(readings[*peer]) < replicated_size(reading);
-        if let Some(peer) = peers.clone().find(is_limited) {
-            let reason = format!("{} has a lower -I", nodes[peer].name);
+        let limitation = |peer: usize| {
+            let cause = hidden_loss(reading, readings[peer])?;
+            Some(format!("{} {cause}", nodes[peer].name))
+        };
+        if let Some(reason) = peers.clone().find_map(limitation) {
             answers[index] = Restart::Unmeasured(reason);
         } else if peers.any(|peer| may_lack_replicas(readings[peer])) {
             doubtful.push(index);
         }
     }
-    let percents = replicas::missing_percents(context, nodes, &doubtful);
+    let percents = replicas::missing_percents(context, nodes, &doubtful, options);
     for (position, &index) in doubtful.iter().enumerate() {
         let is_full = has_evicted(readings[index]) && is_short(readings[index]);
         answers[index] = match percents.as_ref().map(|all| all[position]) {
@@ -106,12 +113,24 @@ fn decide_by_replicas(context: &CliContext, nodes: &[Node], readings: &[&Reading
             Ok(percent) => Restart::Lacking(format!(
                 "about {percent}% of the replicated items have no replica, because a peer was short of memory"
             )),
+            Err(error) if error.is_connection_lost() => Restart::Unknown(error.to_string()),
             Err(error) => Restart::Unmeasured(format!(
                 "a peer is short of memory, and its replicas cannot be checked: {error}"
             )),
         };
     }
     answers
+}
+
+/// Says why a peer may be unable to return items, in a way that a sample would not show.
+fn hidden_loss(node: &Reading, peer: &Reading) -> Option<&'static str> {
+    if replicated_size(peer) < replicated_size(node) {
+        Some("has a lower -I")
+    } else if peer.overview.general.number("extstore_objects_used") > 0 {
+        Some("has items on flash, from where replicas are not recovered")
+    } else {
+        None
+    }
 }
 
 /// The largest value that a node both stores and replicates.
