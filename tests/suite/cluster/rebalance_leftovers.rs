@@ -422,3 +422,19 @@ fn a_failover_node_that_restarts_after_a_killed_replace_causes_no_stale_value() 
     larder_test_support::long_running!();
     return_after_a_killed_replace(true);
 }
+
+#[test]
+fn a_change_without_migration_warns_of_the_items_that_it_orphans() {
+    let servers = [(); 3].map(|()| Server::start_node(&[]));
+    let join = |added: &Server| {
+        let words = ["cluster", "join", &node(added), "--no-move"];
+        let output = larder(&name(&servers[0]), &words, b"");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stderr).expect("text")
+    };
+    assert_eq!(join(&servers[1]), "");
+    servers[0]
+        .connect()
+        .ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    assert!(join(&servers[2]).contains("`larder cluster clean` deletes them"));
+}
