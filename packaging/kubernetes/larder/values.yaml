@@ -93,7 +93,7 @@ extraVolumes: []
 extraVolumeMounts: []
 
 # The cache has no login by default. Only pods with the label NAME-client: "true" may connect, where NAME is the name of
-# the service. Disable this if the cache has a login.
+# the service. A sharded cluster with a login can do without this. A pair needs it to protect port 9150.
 networkPolicy:
   enabled: true
   # Who may read the metrics on port 9150, as in the `from` of a NetworkPolicy. By default, every pod may in a sharded
