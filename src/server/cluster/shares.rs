@@ -78,7 +78,7 @@ impl SharesFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Ok(saved) => {
                 log::warn!(
-                    "cluster: this node stopped during a rebalance, so its moving keys are lost  file={file}"
+                    "cluster: this node stopped during a rebalance, so its moving and replicated keys are lost  file={file}"
                 );
                 shared.rebalance.shares.restore(saved, shared);
             }
