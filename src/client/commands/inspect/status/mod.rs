@@ -231,8 +231,8 @@ fn read_groups(context: &CliContext) -> Vec<Vec<Node>> {
     groups.chain(failures.into_iter().map(alone)).collect()
 }
 
-/// A failed node has its own row, so it must not also make the verdict of every other node critical. Nor must one that has
-/// just returned: its links are current before the next probe of it.
+/// A failed node has its own row, so it must not also make the verdict of every other node critical. Nor must one
+/// that has just returned: its links are current before the next probe of it.
 fn forget_failed_peers(nodes: &mut [Node]) {
     let failed = nodes.iter().filter(|node| node.reading.is_err());
     let failed: Vec<Address> = failed.map(|node| node.member.name.clone()).collect();
