@@ -87,7 +87,8 @@ fn with_gaps(points: impl Iterator<Item = (i64, f64)>) -> Vec<f64> {
         if let Some(last_unix_s) = last_unix_s.replace(unix_s)
             && unix_s - last_unix_s > INTERVAL_S_MAX
         {
-            values.extend((last_unix_s + 1..unix_s).map(|_| f64::NAN));
+            // A sparkline shows a minute, but the system clock can jump by years.
+            values.extend((last_unix_s + 1..unix_s).take(60).map(|_| f64::NAN));
         }
         values.push(value);
     }
@@ -224,5 +225,7 @@ mod tests {
     fn a_stop_is_a_gap_but_a_late_point_is_not() {
         let values = with_gaps([(10, 1.0), (12, 2.0), (16, 3.0)].into_iter());
         assert_eq!(format!("{values:?}"), "[1.0, 2.0, NaN, NaN, NaN, 3.0]");
+        let jump = [(10, 1.0), (1_000_000, 2.0), (12, 3.0)];
+        assert_eq!(with_gaps(jump.into_iter()).len(), 63);
     }
 }
