@@ -14,6 +14,10 @@ use larder::{client, config};
 pub(crate) fn main() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let folder = root.join("target/package/share");
+    // The files of an earlier run would hide a missing one.
+    if folder.exists() {
+        fs::remove_dir_all(&folder).expect("a writable target folder");
+    }
     fs::create_dir_all(&folder).expect("a writable target folder");
     let reloaded = config::flags::all().filter(|setting| setting.reload);
     let reloaded: Vec<_> = reloaded.map(|setting| roff(setting.name)).collect();
@@ -29,8 +33,11 @@ pub(crate) fn main() {
         fs::write(folder.join(name), page).expect(name);
     }
     for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
-        for command in [client::command(), config::parse::command()] {
-            let file = folder.join(shell.file_name(command.get_name()));
+        for (name, command) in [
+            ("larder", client::command()),
+            ("larderd", config::parse::command()),
+        ] {
+            let file = folder.join(shell.file_name(name));
             fs::write(file, client::completion_script(shell, command)).expect("a writable file");
         }
     }

@@ -18,7 +18,10 @@ pub(crate) fn run(context: &CliContext, options: &CompletionsArgs) -> ClientResu
 
 /// Generates the completions of a program. The packages ship the same scripts.
 pub fn completion_script(shell: Shell, mut command: clap::Command) -> Vec<u8> {
-    let name = command.get_name().to_owned();
+    let name = command
+        .get_bin_name()
+        .unwrap_or(command.get_name())
+        .to_owned();
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, name, &mut script);
     script

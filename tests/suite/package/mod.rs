@@ -321,6 +321,11 @@ fn the_package_installs_serves_and_purges_cleanly() {
     needs!("Python clients");
     in_path("dpkg-deb");
     generate::main();
+    for program in ["larder", "larderd"] {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/package/share");
+        let script = fs::read_to_string(folder.join(format!("{program}.bash"))).expect("a script");
+        assert!(script.starts_with(&format!("_{program}()")), "{program}");
+    }
     let mut command = python();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/package/scratch.py");
     let daemon = Path::new(env!("CARGO_BIN_EXE_larderd"));
