@@ -101,6 +101,8 @@ pub(super) enum Safeguard {
     NoFailoverWrites,
     /// After an interruption, only the failover node of the old list does.
     OneFailoverNode,
+    /// Replication stays paused on a node that was told of the new list, until it has that list.
+    PauseAwaitsList,
     /// The sources know of the list before it is published.
     SourcesHearFirst,
     /// The shares end only when no client uses the old list.

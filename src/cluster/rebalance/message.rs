@@ -123,6 +123,15 @@ pub struct SavedChange {
     pub(super) opened_version: u32,
     pub(super) is_published: bool,
     pub(super) shares: Vec<ShareId>,
+    /// The node's list, once the link is gone and replication has resumed. Each share then follows that list.
+    pub(super) settled_under: Option<Listed>,
+}
+
+impl SavedChange {
+    /// Whether the next process can go on with the shares as they are.
+    pub const fn has_settled(&self) -> bool {
+        self.settled_under.is_some()
+    }
 }
 
 /// One round for all shares of a node, in the order of the fields.

@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 
 use super::drop_all_items;
 use crate::cluster::nodes_file::LISTING_SIZE_MAX;
+use crate::cluster::rebalance::SavedChange;
 use crate::session::Shared;
 use crate::util::atomic_file::{self, STATE_MODE};
 
@@ -68,7 +69,7 @@ impl SharesFile {
         }
     }
 
-    /// Closes the shares of the last process. Must be called after the items are loaded.
+    /// Takes over the shares of the last process. Must be called after the items are loaded.
     pub(in crate::server) fn restore(&self, shared: &Shared) {
         // Without the scheme, `larder` only has to ask for it.
         let scheme = self.scheme.read().ok().map(Arc::new);
@@ -77,9 +78,11 @@ impl SharesFile {
         match self.shares.read() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Ok(saved) => {
-                log::warn!(
-                    "cluster: this node stopped during a rebalance, so its moving and replicated keys are lost  file={file}"
-                );
+                if !SavedChange::has_settled(&saved) {
+                    log::warn!(
+                        "cluster: this node stopped during a rebalance, so its moving and replicated keys are lost  file={file}"
+                    );
+                }
                 shared.rebalance.shares.restore(saved, shared);
             }
             Err(error) => {

@@ -88,6 +88,10 @@ impl Host for Shared {
         Some(self.replication()?.engine.is_paused())
     }
 
+    fn has_recovered(&self) -> bool {
+        (self.replication()).is_some_and(|it| !it.engine.is_recovering())
+    }
+
     fn owed_nodes(&self) -> Vec<Node> {
         (self.replication()).map_or_else(Vec::new, |it| it.engine.owed_nodes())
     }

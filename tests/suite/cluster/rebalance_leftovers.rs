@@ -39,6 +39,11 @@ fn expect(server: &Server, words: &[&str], code: i32, message: &str) {
     assert!(!errors.contains("flush"), "{errors}");
 }
 
+fn is_paused(server: &Server) -> bool {
+    let paused = server.connect().find_stat("stats cluster", "copies_paused");
+    paused.expect("a field") != "0"
+}
+
 /// Two listed nodes with items and a new node, each with its own list file.
 struct FileCluster {
     servers: Vec<Server>,
@@ -166,10 +171,6 @@ fn replication_pauses_during_a_join_and_resumes_by_itself_after_a_killed_one() {
     larder_test_support::long_running!();
     let cluster = FileCluster::replicated();
     let listed = [&cluster.servers[0], &cluster.servers[1]];
-    let is_paused = |server: &Server| {
-        let paused = server.connect().find_stat("stats cluster", "copies_paused");
-        paused.expect("a field") != "0"
-    };
     let mut were_paused = [false; 2];
     cluster.stop_join(|join| {
         were_paused = listed.map(is_paused);
@@ -358,8 +359,38 @@ fn restart(cluster: &mut FileCluster, index: usize, flags: &[&str]) {
     cluster.servers.insert(index, server);
 }
 
+#[test]
+fn a_restart_loses_nothing_once_replication_has_resumed_after_a_killed_join() {
+    larder_test_support::long_running!();
+    for has_snapshot in [false, true] {
+        let mut cluster = FileCluster::replicated();
+        let snapshot = format!("--snapshot={}.items", cluster.file(1).display());
+        let flags = &[REPLICATED, &snapshot][..1 + usize::from(has_snapshot)];
+        let await_replicas = |cluster: &FileCluster, keys: &[String]| {
+            let has_all = |server| count(server, keys) == keys.len();
+            assert!(wait_until(|| cluster.servers[..2].iter().all(has_all)));
+        };
+        restart(&mut cluster, 1, flags);
+        await_replicas(&cluster, &cluster.keys);
+        cluster.stop_join(|join| join.signal(Signal::KILL));
+        await_replicas(&cluster, &cluster.keys);
+        restart(&mut cluster, 1, flags);
+        await_replicas(&cluster, &cluster.keys);
+        let listed = [&cluster.servers[0], &cluster.servers[1]];
+        await_replicas(&cluster, &fill(RULES, &listed, "key:later", 50));
+    }
+}
+
+/// When the failover node restarts.
+#[derive(Clone, Copy, PartialEq)]
+enum Restart {
+    Never,
+    AtOnce,
+    AfterThePause,
+}
+
 /// A failed node returns with its snapshot, after an interrupted command has begun to replace it.
-fn return_after_a_killed_replace(restarts_failover_node: bool) {
+fn return_after_a_killed_replace(failover_restart: Restart) {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name| directory.path().join(name).display().to_string();
     let memory_file = format!("--memory-file={}", path("memory"));
@@ -385,7 +416,10 @@ fn return_after_a_killed_replace(restarts_failover_node: bool) {
     let mut failover = cluster.servers[0].connect();
     failover.ask(format!("delete {deleted}\r\n"), "DELETED\r\n");
     failover.ask(format!("ms {updated} 3\r\nnew\r\n"), "HD\r\n");
-    if restarts_failover_node {
+    if failover_restart == Restart::AfterThePause {
+        assert!(wait_until(|| !is_paused(&cluster.servers[0])));
+    }
+    if failover_restart != Restart::Never {
         restart(&mut cluster, 0, &flags[0]);
     }
 
@@ -402,8 +436,9 @@ fn return_after_a_killed_replace(restarts_failover_node: bool) {
         || is_current(&cluster.servers[0]) && is_current(&returned)
     ));
     client.ask(format!("mg {deleted} v\r\n"), "EN\r\n");
-    if restarts_failover_node {
-        // The restart has cost the moving items.
+    let log = cluster.servers[0].log();
+    if failover_restart == Restart::AtOnce && log.contains("stopped during a rebalance") {
+        // A restart within the pause has cost the moving items.
         client.ask(format!("mg {updated} v\r\n"), "EN\r\n");
     } else {
         client.ask(format!("mg {updated} v\r\n"), "VA 3\r\nnew\r\n");
@@ -414,13 +449,19 @@ fn return_after_a_killed_replace(restarts_failover_node: bool) {
 #[test]
 fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_since_a_killed_replace() {
     larder_test_support::long_running!();
-    return_after_a_killed_replace(false);
+    return_after_a_killed_replace(Restart::Never);
 }
 
 #[test]
 fn a_failover_node_that_restarts_after_a_killed_replace_causes_no_stale_value() {
     larder_test_support::long_running!();
-    return_after_a_killed_replace(true);
+    return_after_a_killed_replace(Restart::AtOnce);
+}
+
+#[test]
+fn a_failover_node_that_restarts_after_the_pause_keeps_the_changes_since_a_killed_replace() {
+    larder_test_support::long_running!();
+    return_after_a_killed_replace(Restart::AfterThePause);
 }
 
 #[test]

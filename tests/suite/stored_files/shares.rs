@@ -74,6 +74,15 @@ fn stored_shares_start_closed() {
 }
 
 #[test]
+fn the_shares_of_a_settled_change_stay_open() {
+    let (server, _directory) = start(&stored_shares().replace("null", r#""Old""#));
+    let [_, moving] = keys();
+    let mut client = server.connect();
+    assert_eq!(client.command(&format!("mg {moving}")), "HD");
+    client.ask(format!("set {moving} 0 0 1\r\ny\r\n"), "STORED\r\n");
+}
+
+#[test]
 fn shares_are_written_in_the_newest_stored_format() {
     let stored = stored_shares();
     let (server, directory) = start(&stored);

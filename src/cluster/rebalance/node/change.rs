@@ -88,15 +88,16 @@ pub(super) struct Change {
     pub(super) listed: Listed,
     /// When the node got the new list, or was told that it is coming.
     published_at: Option<Duration>,
-    /// The last time that the link was lost, or that `listed` or `published_at` changed.
-    changed_at: Duration,
+    /// The last time that the link was lost, or that `listed` or `published_at` changed. `None` if the change had
+    /// settled before this process started.
+    changed_at: Option<Duration>,
     pub(super) link: Option<Link>,
     /// A share that the node has got for good is removed.
     pub(super) shares: BTreeMap<ShareId, Share>,
     pub(super) has_paused_replication: bool,
     /// Replicas have been dropped, and replication will only replace them if it has noticed the rebalance.
     pub(super) must_pause: bool,
-    /// The node has started during this pause of replication.
+    /// The node has started with this change, and has yet to learn what clients have changed on its failover nodes.
     pub(super) has_restarted: bool,
     /// The change only remains until replication has resumed.
     pub(super) has_ended: bool,
@@ -116,7 +117,7 @@ impl Change {
             opened_version,
             listed: Listed::Old,
             published_at: None,
-            changed_at: now,
+            changed_at: Some(now),
             link: None,
             shares: shares.iter().map(closed).collect(),
             has_paused_replication: true,
@@ -124,6 +125,29 @@ impl Change {
             has_restarted: false,
             has_ended: false,
         }
+    }
+
+    /// Continues a change that had settled. Otherwise, any share may have lost its turn, so all of them close.
+    pub(super) fn restore(saved: SavedChange, now: Duration, limits: &Limits) -> Self {
+        let view = View::new(saved.plan, saved.own);
+        let mut change = Self::closed(view, saved.opened_version, &saved.shares, now, limits);
+        change.has_restarted = true;
+        if saved.is_published {
+            change.publish(now);
+        }
+        if let Some(listed) = saved.settled_under {
+            change.listed = listed;
+            change.changed_at = None;
+            change.has_paused_replication = false;
+            for id in saved.shares {
+                if change.is_owner(id) {
+                    change
+                        .shares
+                        .insert(id, Share::new(State::Alone, limits, 1));
+                }
+            }
+        }
+        change
     }
 
     /// A source stays closed if an earlier attempt has left it so, because that attempt's target may have the turn.
@@ -191,7 +215,7 @@ impl Change {
     pub(super) fn publish(&mut self, now: Duration) {
         if self.published_at.is_none() {
             self.published_at = Some(now);
-            self.changed_at = now;
+            self.changed_at = Some(now);
         }
     }
 
@@ -215,6 +239,7 @@ impl Change {
         // When replication resumes, an older write that a failover node has taken would replace this one.
         if access != Access::Read
             && self.has_restarted
+            && self.has_paused_replication
             && self.view.routes.is_replicated(key)
             && !is_own_key(key)
             && !limits.test_omits(Safeguard::RestartRefusesWrites)
@@ -251,11 +276,13 @@ impl Change {
     /// Whether a client uses this node in place of another, which paused replication would never tell about it.
     fn is_failover(&self, key: &[u8]) -> bool {
         let View { routes, own } = &*self.view;
-        let home = || match self.is_published() {
-            true => Some(routes.target(key)),
-            false => routes.source(key, *own),
+        let is_old_home = || routes.source(key, *own) == Some(*own);
+        let is_home = || match self.is_published() {
+            // If the new list has yet to arrive, clients with the old one may fail over to the key's next primary.
+            true => routes.target(key) == *own && (self.listed != Listed::Old || is_old_home()),
+            false => is_old_home(),
         };
-        self.has_paused_replication && self.is_replicated(key) && home() != Some(*own)
+        self.has_paused_replication && self.is_replicated(key) && !is_home()
     }
 
     pub(super) fn follow(&mut self, served: Option<&NodeList>, host: &impl Host, limits: &Limits) {
@@ -271,7 +298,7 @@ impl Change {
                 (_, listed) => listed,
             };
             if listed != self.listed {
-                (self.listed, self.changed_at) = (listed, now);
+                (self.listed, self.changed_at) = (listed, Some(now));
             }
             if listed == Listed::New {
                 self.publish(now);
@@ -309,8 +336,9 @@ impl Change {
                 State::Closed { since } if self.is_owner(id) && has_waited(since) => {
                     opening.push(id)
                 }
-                State::Closed { .. }
-                    if self.listed == Listed::Other && has_waited(self.changed_at) =>
+                State::Closed { since }
+                    if self.listed == Listed::Other
+                        && has_waited(self.changed_at.unwrap_or(since)) =>
                 {
                     opening.push(id);
                 }
@@ -335,7 +363,7 @@ impl Change {
 
     pub(super) fn lose_link(&mut self, host: &impl Host, limits: &Limits) {
         if self.link.take().is_some() {
-            self.changed_at = host.now();
+            self.changed_at = Some(host.now());
             let all: Vec<_> = self.shares.keys().map(|id| (*id, Unlink::Cut)).collect();
             self.unlink(&all, host, limits);
         }
@@ -394,17 +422,37 @@ impl Change {
         }
     }
 
+    /// Drops what replication would have kept current: the replicas in closed shares, and after a restart all
+    /// replicated items, which clients may have changed on their failover nodes.
+    pub(super) fn begin_pause(&self, host: &impl Host, limits: &Limits) {
+        self.drop_shares(self.closed_shares(), host);
+        if self.has_restarted
+            && !self.plan().scheme.replicated.is_empty()
+            && !limits.test_omits(Safeguard::RestartDropsReplicated)
+        {
+            let view = Arc::clone(&self.view);
+            let filter = move |key: &[u8], _| view.routes.is_replicated(key) && !is_own_key(key);
+            host.flush_where(&[], None, Arc::new(filter));
+        }
+    }
+
+    pub(super) fn closed_shares(&self) -> Vec<ShareId> {
+        let closed = self.shares.iter().filter(|(_, it)| it.state.is_closed());
+        closed.map(|(id, _)| *id).collect()
+    }
+
     pub(super) fn drop_foreign_keys(&self, host: &impl Host) {
         let view = Arc::clone(&self.view);
         let filter = move |key: &[u8], _| !view.routes.is_kept(key, view.own) && !is_own_key(key);
         host.flush_where(&[], None, Arc::new(filter));
     }
 
-    pub(super) fn release(&mut self, ids: &[ShareId], now: Duration) {
-        let own = self.view.own;
-        self.publish(now);
-        (self.shares)
-            .retain(|id, share| !(id.target == own && share.state.is_closed() && ids.contains(id)));
+    pub(super) fn release(&mut self, ids: &[ShareId], host: &impl Host) {
+        self.publish(host.now());
+        let mut released = self.closed_shares();
+        released.retain(|id| id.target == self.view.own && ids.contains(id));
+        self.shares.retain(|id, _| !released.contains(id));
+        self.drop_shares(released, host);
     }
 
     pub(super) fn end(&mut self, ending: Ending, host: &impl Host, limits: &Limits) {
@@ -430,23 +478,24 @@ impl Change {
     pub(super) fn is_unsettled(&self, now: Duration, limits: &Limits) -> bool {
         let awaits_takeover =
             |(id, share): (&ShareId, &Share)| share.state.is_closed() && self.is_owner(*id);
-        let is_switching = self.is_published() && now <= self.changed_at + self.takeover(limits);
+        let is_recent = |changed_at| now <= changed_at + self.takeover(limits);
+        // Replication under the old list would fill shares that have closed for the new one.
+        let awaits_list =
+            self.listed == Listed::Old && !limits.test_omits(Safeguard::PauseAwaitsList);
+        let is_switching =
+            self.is_published() && (awaits_list || self.changed_at.is_some_and(is_recent));
         !self.has_ended
             && self.listed != Listed::Other
             && (self.link.is_some() || is_switching || self.shares.iter().any(awaits_takeover))
     }
 
     pub(super) fn status(&self, now: Duration) -> ChangeStatus {
-        let closed = self
-            .shares
-            .iter()
-            .filter(|(_, share)| share.state.is_closed());
         ChangeStatus {
             plan: self.plan().clone(),
             listed: self.listed,
             is_published: self.is_published(),
             link_silence: self.link.map(|link| now.saturating_sub(link.heard_at)),
-            closed: closed.map(|(id, _)| *id).collect(),
+            closed: self.closed_shares(),
         }
     }
 
@@ -457,6 +506,7 @@ impl Change {
             opened_version: self.opened_version,
             is_published: self.is_published(),
             shares: self.shares.keys().copied().collect(),
+            settled_under: (!self.has_paused_replication).then_some(self.listed),
         }
     }
 

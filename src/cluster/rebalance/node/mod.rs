@@ -47,6 +47,8 @@ pub trait Host: Items {
     fn set_gated(&self, is_gated: bool);
     /// `None` without replication.
     fn is_replication_paused(&self) -> Option<bool>;
+    /// Whether replication has got back what clients changed elsewhere before this process started.
+    fn has_recovered(&self) -> bool;
     /// See [`Status::owed`].
     fn owed_nodes(&self) -> Vec<Node>;
     fn reachable_nodes(&self) -> Vec<Node>;
@@ -246,7 +248,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
             Request::Release { plan, shares } => {
                 let mut change = self.change.lock();
                 if let Some(change) = change.as_mut().filter(|it| it.plan().is_same_change(&plan)) {
-                    change.release(&shares, host.now());
+                    change.release(&shares, host);
                 }
                 Ok(())
             }
@@ -333,7 +335,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         host: &impl Host<Cursor = C>,
     ) -> &'c mut Change {
         self.view.store(Some(Arc::clone(&change.view)));
-        self.is_unsettled.store(true, Ordering::SeqCst);
+        (self.is_unsettled).store(change.has_paused_replication, Ordering::SeqCst);
         host.set_gated(true);
         slot.insert(change)
     }
@@ -453,6 +455,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         }
         let served = host.served_list();
         let is_paused = host.is_replication_paused();
+        let has_recovered = host.has_recovered();
         let mut slot = self.change.lock();
         let Some(change) = slot.as_mut() else { return };
         change.follow(served.as_ref(), host, &self.limits);
@@ -466,8 +469,13 @@ impl<C: Clone + Default + Eq> Shares<C> {
         change.must_pause &= is_paused == Some(false);
         let is_unsettled = change.must_pause || change.is_unsettled(host.now(), &self.limits);
         self.is_unsettled.store(is_unsettled, Ordering::SeqCst);
+        let was_paused = change.has_paused_replication;
         change.has_paused_replication = is_unsettled || is_paused == Some(true);
-        change.has_restarted &= change.has_paused_replication;
+        if !change.has_paused_replication {
+            change.has_restarted &= !has_recovered;
+        } else if !was_paused {
+            change.begin_pause(host, &self.limits);
+        }
         if !change.link.is_some_and(|link| link.is_started) {
             transitions.transfer = None;
         }
@@ -492,7 +500,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         }
     }
 
-    /// Closes the shares of an earlier process. Must be called after its items are loaded, and before clients are
+    /// Takes over the shares of an earlier process. Must be called after its items are loaded, and before clients are
     /// served.
     pub fn restore(&self, saved: SavedChange, host: &impl Host<Cursor = C>) {
         let transitions = &mut *self.transitions.lock();
@@ -500,24 +508,15 @@ impl<C: Clone + Default + Eq> Shares<C> {
         if self.limits.test_omits(Safeguard::RestartCloses) {
             return;
         }
-        let now = host.now();
-        let view = View::new(saved.plan, saved.own);
-        let mut change =
-            Change::closed(view, saved.opened_version, &saved.shares, now, &self.limits);
-        change.has_restarted = true;
-        if saved.is_published {
-            change.publish(now);
-        }
-        let view = Arc::clone(&change.view);
-        self.install(&mut self.change.lock(), change, host)
-            .drop_shares(saved.shares, host);
-        // Clients may have failed over, and replication pauses on this node before it can learn what they have changed.
-        if !view.routes.plan.scheme.replicated.is_empty()
-            && !self.limits.test_omits(Safeguard::RestartDropsReplicated)
         {
-            let is_replicated =
-                move |key: &[u8], _| view.routes.is_replicated(key) && !is_own_key(key);
-            host.flush_where(&[], None, Arc::new(is_replicated));
+            let mut slot = self.change.lock();
+            let change = Change::restore(saved, host.now(), &self.limits);
+            let change = self.install(&mut slot, change, host);
+            if change.has_paused_replication {
+                change.begin_pause(host, &self.limits);
+            } else {
+                change.drop_shares(change.closed_shares(), host);
+            }
         }
         self.follow(transitions, host);
     }

@@ -213,7 +213,7 @@ impl Command<'_> {
                 world.may_lose |= world.processes[self.process].has_printed && !is_served;
                 self.process().is_interrupted = true;
             }
-            Fault::Kill => resume_unwind(Box::new(fault)),
+            Fault::Kill | Fault::KillAndRestart => resume_unwind(Box::new(Fault::Kill)),
             Fault::Stall => self.suspend(ticks(27)),
             Fault::Suspension => {
                 let time = ticks(world.below(150));

@@ -201,6 +201,10 @@ impl Host for SimulatedNode {
         self.replication.as_ref().map(Replication::is_paused)
     }
 
+    fn has_recovered(&self) -> bool {
+        (self.replication.as_ref()).is_some_and(|it| !it.is_recovering())
+    }
+
     fn owed_nodes(&self) -> Vec<Node> {
         (self.replication.as_ref()).map_or_else(Vec::new, Replication::owed_nodes)
     }

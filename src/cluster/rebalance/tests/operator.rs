@@ -124,6 +124,9 @@ impl World {
             if self.fault == Fault::Interrupt && attempt == 0 && self.printed.is_some() {
                 self.countdown = Some(self.below(30));
             }
+            if self.fault == Fault::KillAndRestart && attempt == 0 {
+                self.restart_later();
+            }
             let pause = if self.one_in(2) { 10 } else { 150 };
             let until = self.later(0, pause);
             self.pass(until - self.now);
@@ -131,6 +134,20 @@ impl World {
         }
         self.countdown = None;
         self.await_nodes();
+    }
+
+    /// Restarts a node before or after the interrupted change has settled, and waits for it and for a printed list.
+    fn restart_later(&mut self) {
+        let stops_at = self.later(0, 150);
+        let starts_at = stops_at + ticks(1 + self.below(30));
+        let list_at = stops_at + ticks(self.below(60));
+        if let Some((_, at)) = &mut self.printed {
+            *at = list_at;
+        }
+        self.pass(stops_at - self.now);
+        let (node, keeps_items) = (self.pick(NODE_COUNT), !self.one_in(3));
+        self.stop_node(node, keeps_items, starts_at);
+        self.pass(starts_at.max(list_at) - self.now);
     }
 
     /// May give up a change whose list no node serves.

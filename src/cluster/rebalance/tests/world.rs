@@ -81,6 +81,8 @@ pub(super) enum Fault {
     Partition,
     Freeze,
     Restart,
+    /// The command is killed. Some time later a node restarts, and a printed list may arrive around that time.
+    KillAndRestart,
     /// A node dies for good, and the operator removes it.
     DeadNode,
 }
@@ -99,6 +101,7 @@ impl Fault {
         Self::Partition,
         Self::Freeze,
         Self::Restart,
+        Self::KillAndRestart,
         Self::DeadNode,
     ];
 }
