@@ -1,7 +1,7 @@
 # An application with its own HAProxy in front of a pair, for the release name `cache` in the same namespace.
 #
-# 1. Install the chart with `--set pair=true --set spreadAcross=hosts --set haproxy.sidecar=true`. If every
-#    application has a sidecar, add `--set haproxy.replicas=0`.
+# 1. Install the chart with `--set pair=true --set haproxy.sidecar=true`. If every application has a sidecar,
+#    add `--set haproxy.replicas=0`.
 # 2. Add the label, the init container and the volume to your pod, and give the application 127.0.0.1:11211 as its
 #    only server.
 #

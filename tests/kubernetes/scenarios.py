@@ -31,7 +31,7 @@ SCENARIOS = {
     "persistence-add-volumes": persistence.add_volumes,
     "sharded-resize": partial(resize.resize, topology=SHARDED),
     "sharded-resize-empty": resize.resize_empty,
-    "cluster-spread-hosts": partial(hosts.spreading, across="hosts", zones="aaa"),
+    "cluster-spread-hosts": partial(hosts.spreading, across="", zones="aaa"),
     "cluster-spread-zones": partial(hosts.spreading, across="zones", zones="abcc"),
     "sharded-discovery": discovery.endpoint,
     "sharded-rules": lifecycle.change_rules,

@@ -118,8 +118,8 @@ priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 
-# Set this to `hosts` or `zones` if the release replicates. Each node then requires a host or a zone of its own, and stays
-# pending without one. The requirement is added to `affinity`.
+# With `hosts` or `zones`, each node requires a host or a zone of its own, and stays pending without one. The requirement
+# is added to `affinity`. The default is `hosts` if the release replicates, and otherwise `none`.
 spreadAcross: ""
 
 # These apply to the nodes. An affinity replaces the default, which prefers different zones and hosts. A constraint

@@ -706,7 +706,7 @@ fn the_chart_takes_the_usual_values_for_its_pods() {
     needs!("helm");
     assert!(pod_template(&manifests(&[])).contains("topologyKey: topology.kubernetes.io/zone\n"));
     let all = manifests(&[
-        "pair=true,priorityClassName=high,resources.limits.memory=3Gi",
+        "pair=true,spreadAcross=none,priorityClassName=high,resources.limits.memory=3Gi",
         r#"podLabels={"team":"web","app.kubernetes.io/name":"other"}"#,
         r#"podAnnotations={"prometheus.io/scrape":"false"}"#,
         r#"affinity={"nodeAffinity":{}}"#,

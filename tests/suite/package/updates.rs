@@ -106,7 +106,7 @@ fn an_upgrade_pauses_after_a_new_pod_and_tells_only_outdated_pods_to_skip_their_
 }
 
 #[test]
-fn the_chart_requires_different_hosts_or_zones_on_request() {
+fn the_chart_requires_different_hosts_for_replication_and_zones_on_request() {
     needs!("helm");
     let required = |values: &[&str]| -> Vec<String> {
         let all = manifests(values);
@@ -122,7 +122,8 @@ fn the_chart_requires_different_hosts_or_zones_on_request() {
     let host = "kubernetes.io/hostname";
     let own = r#"affinity={"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[{"topologyKey":"rack"}]}}"#;
     for topology in [CHART_RULES, "pair=true"] {
-        assert!(required(&[topology]).is_empty());
+        assert_eq!(required(&[topology]), [host]);
+        assert!(required(&[topology, "spreadAcross=none"]).is_empty());
         assert_eq!(
             manifests(&[topology, "spreadAcross=null"]),
             manifests(&[topology])
@@ -136,6 +137,7 @@ fn the_chart_requires_different_hosts_or_zones_on_request() {
         [host, "topology.kubernetes.io/zone"]
     );
     assert_eq!(required(&["spreadAcross=hosts", own]), ["rack", host]);
+    assert!(required(&[]).is_empty());
     assert!(!notes(&[]).contains("spreadAcross"));
     assert!(render(&["spreadAcross=racks"]).is_err());
 }

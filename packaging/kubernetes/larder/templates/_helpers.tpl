@@ -146,11 +146,12 @@ podAntiAffinity:
 {{- define "larder.affinity" -}}
 {{- $labels := include "larder.labels" . }}
 {{- $affinity := .Values.affinity | default (include "larder.antiAffinity" $labels | fromYaml) | deepCopy }}
-{{- with .Values.spreadAcross }}
+{{- $across := .Values.spreadAcross | default (empty (include "larder.replicates" .) | ternary "none" "hosts") }}
+{{- if ne $across "none" }}
 {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
 {{- $anti := $affinity.podAntiAffinity | default dict }}
 {{- $terms := get $anti $required | default list }}
-{{- range list "kubernetes.io/hostname" (eq . "zones" | ternary "topology.kubernetes.io/zone" "") | compact }}
+{{- range list "kubernetes.io/hostname" (eq $across "zones" | ternary "topology.kubernetes.io/zone" "") | compact }}
 {{- $terms = append $terms (dict "topologyKey" . "labelSelector" (dict "matchLabels" (fromYaml $labels))) }}
 {{- end }}
 {{- $_ := set $affinity "podAntiAffinity" (set $anti $required $terms) }}
