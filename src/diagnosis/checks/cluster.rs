@@ -76,7 +76,7 @@ fn report_rebalance(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
         "clients that ask this node for them get misses, and their writes fail"; fix }
     } else if cluster.rebalance.as_deref() == Some("interrupted") {
         report! { out, Warning; "a rebalance was interrupted before its node list reached this node";
-        "if that list arrives, the moving keys become misses, and writes to them fail for a while"; fix }
+        "writes to the moving keys cannot fail over; if that list arrives, they become misses, and writes to them fail for a while"; fix }
     }
 }
 

@@ -80,7 +80,7 @@ impl SharesFile {
             Ok(saved) => {
                 if !SavedChange::has_settled(&saved) {
                     log::warn!(
-                        "cluster: this node stopped during a rebalance, so its moving and replicated keys are lost  file={file}"
+                        "cluster: this node stopped during a rebalance, so its moving keys are lost  file={file}"
                     );
                 }
                 shared.rebalance.shares.restore(saved, shared);

@@ -19,6 +19,7 @@ use super::Shared;
 use super::watch::MOVING;
 use crate::cluster::config_endpoint::CLUSTER_KEY;
 use crate::cluster::rebalance::{Host, Shares};
+use crate::cluster::replication::Recovery;
 use crate::cluster::{Node, NodeHealth, NodeList};
 use crate::store::ScanCursor;
 pub(super) use carrier::LinkItems;
@@ -88,8 +89,14 @@ impl Host for Shared {
         Some(self.replication()?.engine.is_paused())
     }
 
-    fn has_recovered(&self) -> bool {
-        (self.replication()).is_some_and(|it| !it.engine.is_recovering())
+    fn recovery(&self) -> Option<Recovery> {
+        Some(self.replication()?.engine.recovery())
+    }
+
+    fn report_dropped_items(&self) {
+        log::warn!(
+            "cluster: dropping the replicated items, because a rebalance keeps the peers from confirming them after this restart"
+        );
     }
 
     fn owed_nodes(&self) -> Vec<Node> {

@@ -381,6 +381,33 @@ fn a_restart_loses_nothing_once_replication_has_resumed_after_a_killed_join() {
     }
 }
 
+#[test]
+fn a_node_that_was_down_when_a_late_list_arrived_drops_its_replicated_items() {
+    larder_test_support::long_running!();
+    let mut cluster = FileCluster::replicated();
+    let snapshot = format!("--snapshot={}.items", cluster.file(1).display());
+    let flags = [REPLICATED, &snapshot];
+    let is_replicated = |cluster: &FileCluster| {
+        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
+        wait_until(|| cluster.servers[..2].iter().all(has_all))
+    };
+    restart(&mut cluster, 1, &flags);
+    assert!(is_replicated(&cluster));
+    cluster.stop_join(|join| join.signal(Signal::KILL));
+    assert!(is_replicated(&cluster));
+    let mut stopped = cluster.servers.remove(1);
+    stopped.signal(Signal::TERM);
+    assert!(stopped.await_exit().success());
+
+    std::fs::write(cluster.file(0), list(2, &cluster.ports)).expect("a file");
+    cluster.servers[0].signal(Signal::HUP);
+    assert!(wait_until(|| is_paused(&cluster.servers[0])));
+    let returned = cluster.launch(Server::start_unready, 1, &flags);
+    let has_dropped = || returned.log().contains("dropping the replicated items");
+    assert!(wait_until(has_dropped), "{}", returned.log());
+    assert_eq!(count(&returned, &cluster.keys), 0);
+}
+
 /// When the failover node restarts.
 #[derive(Clone, Copy, PartialEq)]
 enum Restart {

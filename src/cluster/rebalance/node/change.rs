@@ -99,6 +99,8 @@ pub(super) struct Change {
     pub(super) must_pause: bool,
     /// The node has started with this change, and has yet to learn what clients have changed on its failover nodes.
     pub(super) has_restarted: bool,
+    /// It still has the replicated items that it has loaded.
+    pub(super) has_loaded_items: bool,
     /// The change only remains until replication has resumed.
     pub(super) has_ended: bool,
 }
@@ -123,6 +125,7 @@ impl Change {
             has_paused_replication: true,
             must_pause: false,
             has_restarted: false,
+            has_loaded_items: false,
             has_ended: false,
         }
     }
@@ -132,6 +135,7 @@ impl Change {
         let view = View::new(saved.plan, saved.own);
         let mut change = Self::closed(view, saved.opened_version, &saved.shares, now, limits);
         change.has_restarted = true;
+        change.has_loaded_items = true;
         if saved.is_published {
             change.publish(now);
         }
@@ -240,6 +244,7 @@ impl Change {
         if access != Access::Read
             && self.has_restarted
             && self.has_paused_replication
+            && !self.has_missed_list(now, limits)
             && self.view.routes.is_replicated(key)
             && !is_own_key(key)
             && !limits.test_omits(Safeguard::RestartRefusesWrites)
@@ -266,6 +271,12 @@ impl Change {
             return Admission::Refuse;
         }
         Admission::Serve(None)
+    }
+
+    /// Whether the new list is overdue, so that the pause may last until an operator ends it.
+    fn has_missed_list(&self, now: Duration, limits: &Limits) -> bool {
+        let is_overdue = |at| now > at + 2 * self.takeover(limits);
+        self.listed == Listed::Old && self.published_at.is_some_and(is_overdue)
     }
 
     /// Whether the key is replicated under a list of this change.
@@ -422,17 +433,24 @@ impl Change {
         }
     }
 
-    /// Drops what replication would have kept current: the replicas in closed shares, and after a restart all
-    /// replicated items, which clients may have changed on their failover nodes.
-    pub(super) fn begin_pause(&self, host: &impl Host, limits: &Limits) {
+    /// Drops what replication would have kept current.
+    pub(super) fn begin_pause(&mut self, host: &impl Host, limits: &Limits) {
         self.drop_shares(self.closed_shares(), host);
-        if self.has_restarted
-            && !self.plan().scheme.replicated.is_empty()
+        if self.has_restarted {
+            self.drop_replicated_items(host, limits);
+        }
+    }
+
+    /// Clients may have changed them on their failover nodes while this node was down.
+    pub(super) fn drop_replicated_items(&mut self, host: &impl Host, limits: &Limits) {
+        self.has_loaded_items = false;
+        if !self.plan().scheme.replicated.is_empty()
             && !limits.test_omits(Safeguard::RestartDropsReplicated)
         {
             let view = Arc::clone(&self.view);
             let filter = move |key: &[u8], _| view.routes.is_replicated(key) && !is_own_key(key);
             host.flush_where(&[], None, Arc::new(filter));
+            host.report_dropped_items();
         }
     }
 

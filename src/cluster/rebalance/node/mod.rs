@@ -25,7 +25,7 @@ use super::plan::{Listed, NodeIndex, Plan, Scheme, ShareId};
 use super::quota::ClientId;
 use super::share::{Access, Admission};
 use crate::own_keys::{NODE_CHANGE, is_own_key};
-use crate::replication::{Cause, Items};
+use crate::replication::{Cause, Items, Recovery};
 use crate::{Node, NodeList};
 use change::{Change, Link, View};
 use exchange::Transfer;
@@ -47,8 +47,10 @@ pub trait Host: Items {
     fn set_gated(&self, is_gated: bool);
     /// `None` without replication.
     fn is_replication_paused(&self) -> Option<bool>;
-    /// Whether replication has got back what clients changed elsewhere before this process started.
-    fn has_recovered(&self) -> bool;
+    /// `None` while replication does not run.
+    fn recovery(&self) -> Option<Recovery>;
+    /// Tells the operator that a restart has cost the replicated items.
+    fn report_dropped_items(&self);
     /// See [`Status::owed`].
     fn owed_nodes(&self) -> Vec<Node>;
     fn reachable_nodes(&self) -> Vec<Node>;
@@ -455,7 +457,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
         }
         let served = host.served_list();
         let is_paused = host.is_replication_paused();
-        let has_recovered = host.has_recovered();
+        let recovery = host.recovery();
         let mut slot = self.change.lock();
         let Some(change) = slot.as_mut() else { return };
         change.follow(served.as_ref(), host, &self.limits);
@@ -472,7 +474,13 @@ impl<C: Clone + Default + Eq> Shares<C> {
         let was_paused = change.has_paused_replication;
         change.has_paused_replication = is_unsettled || is_paused == Some(true);
         if !change.has_paused_replication {
-            change.has_restarted &= !has_recovered;
+            if change.has_restarted
+                && change.has_loaded_items
+                && recovery == Some(Recovery::Declined)
+            {
+                change.drop_replicated_items(host, &self.limits);
+            }
+            change.has_restarted &= recovery != Some(Recovery::Done);
         } else if !was_paused {
             change.begin_pause(host, &self.limits);
         }

@@ -11,8 +11,8 @@ use crate::rebalance::{
 };
 use crate::replication::{
     self, Cause, CopyRule, DelayedFlush, Dictionary, FileKind, Form, ItemFilter, Items, LoadedFile,
-    Mark, Mode, Replication, SaveKind, SavedState, ScanStep, Serials, Settings, Stamp, Startup,
-    Value,
+    Mark, Mode, Recovery, Replication, SaveKind, SavedState, ScanStep, Serials, Settings, Stamp,
+    Startup, Value,
 };
 use crate::{Node, NodeList};
 
@@ -201,9 +201,11 @@ impl Host for SimulatedNode {
         self.replication.as_ref().map(Replication::is_paused)
     }
 
-    fn has_recovered(&self) -> bool {
-        (self.replication.as_ref()).is_some_and(|it| !it.is_recovering())
+    fn recovery(&self) -> Option<Recovery> {
+        self.replication.as_ref().map(Replication::recovery)
     }
+
+    fn report_dropped_items(&self) {}
 
     fn owed_nodes(&self) -> Vec<Node> {
         (self.replication.as_ref()).map_or_else(Vec::new, Replication::owed_nodes)
