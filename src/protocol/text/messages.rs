@@ -48,6 +48,7 @@ pub(crate) fn replicate_reply_size(line: &[u8]) -> Option<usize> {
     message_size(line.strip_prefix(b"REPLICATE ")?.strip_suffix(CRLF)?)
 }
 
+#[cfg(any(feature = "client", test))]
 pub(crate) fn move_request(out: &mut Vec<u8>, message: &[u8]) {
     push_block(out, b"move ", message);
 }
@@ -57,6 +58,7 @@ pub(crate) fn move_reply(out: &mut Vec<u8>, message: &[u8]) {
 }
 
 /// The same for a `MOVE` line without its line end.
+#[cfg(any(feature = "client", test))]
 pub(crate) fn move_reply_size(line: &[u8]) -> Option<usize> {
     message_size(line.strip_prefix(b"MOVE ")?)
 }
