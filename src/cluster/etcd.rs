@@ -125,21 +125,6 @@ fn newest<'l>(found: Option<&'l NodeList>, served: Option<&'l NodeList>) -> Opti
     }
 }
 
-/// What the list of a state file counts as, until the node has followed etcd. If etcd lists only other nodes, it has not
-/// merely lost changes: the host comes from another cluster, or its own was founded anew. It then takes those nodes,
-/// under a version above any that it has served.
-pub fn remembered(saved: &NodeList, found: Option<&NodeList>, own: &Node) -> NodeList {
-    let is_other_cluster = |found: &&NodeList| {
-        let mut peers = found.nodes().iter().filter(|it| !it.is_same_node(own));
-        peers.clone().next().is_some() && peers.all(|it| saved.entry_of(it).is_none())
-    };
-    match found.filter(is_other_cluster) {
-        Some(found) => NodeList::new(saved.version().saturating_add(1), found.nodes().to_vec())
-            .expect("the nodes of a valid list"),
-        None => saved.clone(),
-    }
-}
-
 /// What is known about a node's past in the cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Past<'a> {
@@ -238,21 +223,6 @@ mod tests {
         let new = list(2, &["a", "b"]);
         assert_eq!(edited(Some(&old), None, &join), Ok(Some(new.clone())));
         assert_eq!(edited(Some(&new), Some(&old), &join), Ok(None));
-    }
-
-    #[test]
-    fn a_state_file_replaces_only_a_list_that_shares_a_peer_with_it() {
-        let (saved, own) = (list(9, &["a", "b"]), node("a", 1));
-        for found in [list(2, &["a"]), list(2, &["b", "c"])] {
-            assert_eq!(remembered(&saved, Some(&found), &own), saved);
-        }
-        assert_eq!(remembered(&saved, None, &own), saved);
-        for names in [&["c"][..], &["a", "c"]] {
-            assert_eq!(
-                remembered(&saved, Some(&list(2, names)), &own),
-                list(10, names)
-            );
-        }
     }
 
     #[test]

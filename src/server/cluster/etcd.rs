@@ -20,7 +20,7 @@ use super::served_list::ServedList;
 use crate::cluster::config_endpoint::Refused;
 use crate::cluster::etcd::{
     EditError, ListEdit, Past, edited, encode, list_key, load_key, must_flush, record_removal,
-    remembered, removed, removed_key, running_key,
+    removed, removed_key, running_key,
 };
 use crate::cluster::nodes_file::NodesFile;
 use crate::cluster::{ConfigEndpoint, ListChange, Node, NodeHealth, NodeList, NodeLoad, NodeState};
@@ -74,8 +74,6 @@ pub(super) struct EtcdList {
     is_removed: bool,
     /// See [`Past::was_member`].
     was_member: bool,
-    /// The served list has come from etcd, and no longer from the state file.
-    has_followed: bool,
     /// Set by `--standby`, and cleared once an administrator has added this node to the list.
     is_standby: bool,
     /// The etcd lease of the key that marks this node as running. `None` until that key is written.
@@ -101,7 +99,6 @@ impl EtcdList {
             must_join: true,
             is_removed: false,
             was_member: list.has_state_of_cluster,
-            has_followed: false,
             is_standby: cluster.standby,
             lease: None,
             load: NodeLoad::default(),
@@ -161,13 +158,7 @@ impl EtcdList {
         };
         for _ in 0..ATTEMPTS_MAX {
             let found = self.read(list)?;
-            let served = match &list.last {
-                Some(saved) if !self.has_followed => {
-                    Some(remembered(saved, found.node_list.as_ref(), endpoint.node()))
-                }
-                last => last.clone(),
-            };
-            let new = edited(found.node_list.as_ref(), served.as_ref(), edit);
+            let new = edited(found.node_list.as_ref(), list.last.as_ref(), edit);
             let new = match new {
                 Ok(new) => new,
                 Err(EditError::Document(error)) => {
@@ -191,7 +182,7 @@ impl EtcdList {
                 removed: found.values.get(&record_key).map_or("", |it| &it.text),
             };
             if let ListEdit::Join(node) = edit
-                && must_flush(node, found.node_list.as_ref(), served.as_ref(), past)
+                && must_flush(node, found.node_list.as_ref(), list.last.as_ref(), past)
             {
                 flush_stale_items(shared);
             }
@@ -302,7 +293,6 @@ impl EtcdList {
 
     fn follow(&mut self, new: NodeList, list: &mut ServedList, endpoint: &ConfigEndpoint) {
         let own = endpoint.node();
-        self.has_followed = true;
         self.was_member |= new.entry_of(own).is_some();
         if let Some(entry) = new.entry_of(own)
             && entry != own

@@ -6,9 +6,6 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use larder::cluster::NodeList;
-use larder::cluster::nodes_file::encode_state;
-
 use super::fleet::{Fleet, has_default_times, read_list};
 use super::fresh_address;
 use crate::admin::{request, table};
@@ -271,20 +268,6 @@ fn a_state_file_of_another_cluster_stops_the_start() {
     let cause =
         "it has the list of the cluster /larder; remove the file to move this node to /other";
     assert!(refusal.contains(cause), "{refusal}");
-}
-
-#[test]
-fn a_host_from_a_cluster_in_another_etcd_joins_and_replaces_no_list() {
-    needs!("etcd");
-    let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 4);
-    (0..2).for_each(|index| fleet.start(index, &[]));
-    fleet.await_list(&[0, 1]);
-    let nodes = fleet.nodes(&[2, 3]);
-    let nodes = nodes.split(' ').map(|it| it.parse().expect("a node"));
-    let earlier = NodeList::new(50, nodes.collect()).expect("a list");
-    std::fs::write(fleet.file(2, "state"), encode_state(&earlier, "/larder")).expect("a file");
-    fleet.start(2, &[]);
-    assert!(fleet.await_list(&[0, 1, 2]) > earlier.version());
 }
 
 #[test]
