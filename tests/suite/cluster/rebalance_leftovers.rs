@@ -382,6 +382,27 @@ fn a_restart_loses_nothing_once_replication_has_resumed_after_a_killed_join() {
 }
 
 #[test]
+fn a_restart_that_adds_a_rule_after_a_killed_join_keeps_the_replicated_items() {
+    larder_test_support::long_running!();
+    let mut cluster = FileCluster::replicated();
+    let snapshot = format!("--snapshot={}.items", cluster.file(1).display());
+    let is_replicated = |cluster: &FileCluster| {
+        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
+        wait_until(|| cluster.servers[..2].iter().all(has_all))
+    };
+    restart(&mut cluster, 1, &[REPLICATED, &snapshot]);
+    assert!(is_replicated(&cluster));
+    cluster.stop_join(|join| join.signal(Signal::KILL));
+    assert!(is_replicated(&cluster));
+
+    let flags = [REPLICATED, &snapshot, "--copies=cart=gomemcache"];
+    restart(&mut cluster, 1, &flags);
+    assert!(is_replicated(&cluster));
+    let log = cluster.servers[1].log();
+    assert!(!log.contains("dropping the replicated items"), "{log}");
+}
+
+#[test]
 fn a_node_that_was_down_when_a_late_list_arrived_drops_its_replicated_items() {
     larder_test_support::long_running!();
     let mut cluster = FileCluster::replicated();
@@ -406,6 +427,19 @@ fn a_node_that_was_down_when_a_late_list_arrived_drops_its_replicated_items() {
     let has_dropped = || returned.log().contains("dropping the replicated items");
     assert!(wait_until(has_dropped), "{}", returned.log());
     assert_eq!(count(&returned, &cluster.keys), 0);
+
+    // What it stores afterwards is current, so its own pause must not drop that.
+    let nodes = [&cluster.servers[0], &returned, &cluster.servers[1]];
+    let is_own =
+        |nodes: &[&Server], key: &str| owner(RULES, nodes, key).address() == returned.address();
+    let stays = |key: &&String| is_own(&nodes[..2], key) && is_own(&nodes, key);
+    let key = cluster.keys.iter().find(stays).expect("a key");
+    let set = format!("set {key} 0 0 1\r\nx");
+    assert!(wait_until(|| returned.connect().command(&set) == "STORED"));
+    std::fs::write(cluster.file(1), list(2, &cluster.ports)).expect("a file");
+    returned.signal(Signal::HUP);
+    assert!(wait_until(|| is_paused(&returned)));
+    assert_eq!(count(&returned, &cluster.keys), 1);
 }
 
 /// When the failover node restarts.

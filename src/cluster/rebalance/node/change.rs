@@ -100,7 +100,7 @@ pub(super) struct Change {
     /// The node has started with this change, and has yet to learn what clients have changed on its failover nodes.
     pub(super) has_restarted: bool,
     /// It still has the replicated items that it has loaded.
-    pub(super) has_loaded_items: bool,
+    has_loaded_items: bool,
     /// The change only remains until replication has resumed.
     pub(super) has_ended: bool,
 }
@@ -436,15 +436,15 @@ impl Change {
     /// Drops what replication would have kept current.
     pub(super) fn begin_pause(&mut self, host: &impl Host, limits: &Limits) {
         self.drop_shares(self.closed_shares(), host);
-        if self.has_restarted {
-            self.drop_replicated_items(host, limits);
-        }
+        self.drop_loaded_items(host, limits);
     }
 
-    /// Clients may have changed them on their failover nodes while this node was down.
-    pub(super) fn drop_replicated_items(&mut self, host: &impl Host, limits: &Limits) {
-        self.has_loaded_items = false;
-        if !self.plan().scheme.replicated.is_empty()
+    /// Clients may have changed the replicated items on their failover nodes while this node was down. Dropping them a
+    /// second time would only lose what clients have written since.
+    pub(super) fn drop_loaded_items(&mut self, host: &impl Host, limits: &Limits) {
+        if self.has_restarted
+            && std::mem::take(&mut self.has_loaded_items)
+            && !self.plan().scheme.replicated.is_empty()
             && !limits.test_omits(Safeguard::RestartDropsReplicated)
         {
             let view = Arc::clone(&self.view);

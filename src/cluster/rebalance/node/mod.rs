@@ -474,11 +474,8 @@ impl<C: Clone + Default + Eq> Shares<C> {
         let was_paused = change.has_paused_replication;
         change.has_paused_replication = is_unsettled || is_paused == Some(true);
         if !change.has_paused_replication {
-            if change.has_restarted
-                && change.has_loaded_items
-                && recovery == Some(Recovery::Declined)
-            {
-                change.drop_replicated_items(host, &self.limits);
+            if recovery == Some(Recovery::Declined) {
+                change.drop_loaded_items(host, &self.limits);
             }
             change.has_restarted &= recovery != Some(Recovery::Done);
         } else if !was_paused {

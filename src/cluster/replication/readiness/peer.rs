@@ -113,7 +113,9 @@ impl PeerView {
                 self.has_own_items && self.is_mute(self.linked_at, PEER_WAIT_MAX, now)
             }
             Contact::Rebalancing => now >= self.linked_at + REBALANCE_WAIT_MAX,
-            Contact::OtherSettings | Contact::Unreachable => return InitialSync::Impossible,
+            Contact::OtherList | Contact::NoSuchRule | Contact::Unreachable => {
+                return InitialSync::Impossible;
+            }
         };
         if is_over {
             InitialSync::Over
@@ -128,7 +130,7 @@ impl PeerView {
             InitialSync::Pending => true,
             InitialSync::Over => false,
             // Settings are changed one node at a time, so a peer with others is no reason to wait.
-            InitialSync::Impossible if self.contact == Contact::OtherSettings => false,
+            InitialSync::Impossible if self.contact.has_other_settings() => false,
             InitialSync::Impossible => {
                 let wait = if self.is_running || self.reports.is_up {
                     PEER_WAIT_MAX
