@@ -10,8 +10,8 @@
 //! * `node.rs`: a node and its items.
 //! * `clients.rs` and `oracle.rs`: the requests, and which replies are right.
 //!
-//! The simulation leaves out the stale cases that `docs/rebalancing.md` lists. `LARDER_SEED` runs one history, and
-//! prints its events.
+//! The simulation leaves out the stale cases that `docs/rebalancing.md` lists. `LARDER_SEED` selects the first
+//! history, and one that fails is repeated with a trace.
 
 mod clients;
 mod command;
@@ -34,12 +34,12 @@ use world::Fault;
 fn find_failure(seeds: Range<u64>, faults: &[Fault], omitted: Option<Safeguard>) -> Option<String> {
     let run = |seed: u64| {
         let fault = faults[usize::try_from(seed).unwrap() % faults.len()];
-        let failure = operator::run_history(seed, fault, omitted, chosen_seed().is_some()).err()?;
+        let failure = operator::run_history(seed, fault, omitted, false).err()?;
+        if omitted.is_none() {
+            operator::run_history(seed, fault, omitted, true).expect_err("the same failure");
+        }
         Some(format!("LARDER_SEED={seed}, {fault:?}: {failure}"))
     };
-    if let Some(seed) = chosen_seed() {
-        return run(seed);
-    }
     let (seeds, failure) = (Mutex::new(seeds), OnceLock::new());
     let next_seed = || seeds.lock().next().filter(|_| failure.get().is_none());
     let search = || {
@@ -58,7 +58,8 @@ fn find_failure(seeds: Range<u64>, faults: &[Fault], omitted: Option<Safeguard>)
 #[test]
 fn no_history_has_a_wrong_reply() {
     let count = scaled(everyday_or(1000, 5000), 50_000, 1_000_000);
-    assert_eq!(find_failure(0..count, Fault::ALL, None), None);
+    let first = chosen_seed().unwrap_or(0);
+    assert_eq!(find_failure(first..first + count, Fault::ALL, None), None);
 }
 
 /// Some safeguards are needed in one of a million histories, so each search begins at the seed that it last printed.
