@@ -53,10 +53,6 @@ impl KeyRouter {
         Self::with_schemes(nodes, rules.chain(last).collect())
     }
 
-    pub(super) fn covers_all_keys(&self) -> bool {
-        self.schemes.iter().any(|(prefix, _)| prefix.is_empty())
-    }
-
     /// The position of the key's server in [`Self::servers`].
     pub(super) fn index(&self, key: &[u8]) -> ClientResult<usize> {
         if self.servers.len() == 1 {

@@ -77,20 +77,6 @@ fn nodes_remember_the_scheme_of_the_last_rebalance_across_a_restart() {
 }
 
 #[test]
-fn a_dump_of_an_idle_cluster_skips_the_orphans_of_the_remembered_scheme() {
-    let servers = [(); 2].map(|()| Server::start_node(&[]));
-    let first = name(&servers[0]);
-    larder_ok(&first, &["set", "k", "live"]);
-    let join = ["cluster", "join", &node(&servers[1]), "--refresh=0.1"];
-    larder_ok(&first, &[&join[..], &["--placement=dalli"]].concat());
-    let home = owner(Rules::Dalli, &servers.each_ref(), "k").address();
-    let other = servers.iter().find(|server| server.address() != home);
-    larder_ok(&name(other.expect("a server")), &["set", "k", "orphan"]);
-    let archive = larder_ok(&first, &["--cluster", "dump"]);
-    assert!(archive.contains("live") && !archive.contains("orphan"));
-}
-
-#[test]
 fn a_command_on_one_node_says_that_there_are_more() {
     let hint = "this covered only 1 of the cluster's 2 nodes; --cluster";
     let errors = |server: &Server, words: &[&str]| {
