@@ -77,6 +77,22 @@ fn nodes_remember_the_scheme_of_the_last_rebalance_across_a_restart() {
 }
 
 #[test]
+fn a_dump_with_two_schemes_has_the_items_of_both() {
+    let servers = [(); 2].map(|()| Server::start_node(&[]));
+    connect(&servers);
+    for (prefix, rules) in [("a", Rules::Dalli), ("b", Rules::Gomemcache)] {
+        for key in (0..50).map(|number| format!("{prefix}{number}")) {
+            let mut client = owner(rules, &servers.each_ref(), &key).connect();
+            client.ask(format!("set {key} 0 0 4\r\nlive\r\n"), "STORED\r\n");
+        }
+    }
+    let schemes = ["--placement=dalli", "--placement=gomemcache"];
+    let dump = [&["--cluster", "dump"], &schemes[..]].concat();
+    let archive = larder_ok(&name(&servers[0]), &dump);
+    assert_eq!(archive.matches("live").count(), 100);
+}
+
+#[test]
 fn a_command_on_one_node_says_that_there_are_more() {
     let hint = "this covered only 1 of the cluster's 2 nodes; --cluster";
     let errors = |server: &Server, words: &[&str]| {
