@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use super::super::policy::ModeRule;
 use super::super::{FileKind, Limits, Safeguard};
+use super::chaos::Chaos;
 use super::cluster::{Cluster, Exit, small_limits};
 use super::layout::Layout;
 use super::node::{Omission, Origin};
@@ -79,6 +80,26 @@ fn a_lost_deletion_wins_over_an_undelivered_write_even_after_a_restart() {
             assert_eq!(cluster.verdict().is_ok(), omitted.is_none());
         }
     }
+}
+
+#[test]
+fn a_recovery_does_not_undo_a_flush_that_the_primary_could_not_queue() {
+    for mut cluster in full_sets(None) {
+        cluster.flush(0, b"a9");
+        cluster.flush(0, b"a3");
+        cluster.delete(1, 2);
+        cluster.heal();
+        cluster.converge();
+        cluster.expect_on_both(3, None);
+        assert_eq!(cluster.verdict(), Ok(()));
+        assert_ne!(cluster.network.discard_count, 0);
+    }
+}
+
+/// In this history, the standby reports a loss between the primary's overflow and the resync that settles a conflict.
+#[test]
+fn a_recovery_does_not_bring_back_the_loser_of_an_unrecorded_conflict() {
+    assert_eq!(Chaos::of_pair(1_799_240_576).run(), Ok(()));
 }
 
 #[test]
