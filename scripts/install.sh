@@ -47,9 +47,6 @@ install_missing() {
         exit 1
     fi
     echo "To build or test larder, make now installs these packages and their dependencies with ${sudo:+sudo }apt-get:$missing" >&2
-    case $missing in
-        *cargo-web*) echo "cargo-web is Debian's current Rust. To use your own instead, press Ctrl-C and see https://rustup.rs" >&2 ;;
-    esac
     run_apt update
     # shellcheck disable=SC2086 # Each package is one argument.
     run_apt install --no-remove --no-install-recommends $missing
@@ -71,27 +68,31 @@ require_rust() {
     exit 1
 }
 
-# Leaves an existing toolchain alone, and installs nothing on other distributions than Debian.
-install_rust() {
-    need cc gcc libc6-dev
+require_node() {
+    oldest=$(sed -n 's/.*"node": ">=\([0-9]*\)".*/\1/p' "${0%/*}/../tests/clients/package.json")
+    found=$(node --version 2> /dev/null) || found=
+    printf '%s\n' "v$oldest" "$found" | sort -cV 2> /dev/null && return
+    echo "These checks need Node.js $oldest or newer, but found ${found:-no working node}. See https://nodejs.org" >&2
+    exit 1
+}
+
+# Debian's Rust is too old, so only the C compiler is installed, and nothing on other distributions.
+install_compilers() {
     rustup_programs=${CARGO_HOME:-${HOME:-}/.cargo}/bin
-    if has "${cargo%% *}" || has rustc; then
-        require_rust
-    elif [ -x "$rustup_programs/cargo" ]; then
+    if ! has "${cargo%% *}" && [ -x "$rustup_programs/cargo" ]; then
         echo "Rust is installed, but PATH lacks $rustup_programs" >&2
         exit 1
-    else
-        missing="$missing cargo-web ca-certificates"
     fi
+    require_rust
+    need cc gcc libc6-dev
     if [ "${DISTRIBUTION:-$(sed -n 's/^ID=//p' /etc/os-release 2> /dev/null)}" = debian ]; then install_missing; fi
     missing=
-    require_rust
     has cc || { echo "larder needs a C compiler named cc. Install gcc or clang." >&2; exit 1; }
 }
 
 for subject; do
     case $subject in
-        rust) install_rust ;;
+        rust) install_compilers ;;
         package-lists) run_apt update ;;
         arm) need_packages binutils-aarch64-linux-gnu gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user ;;
         debootstrap | pkg-config | python3 | valgrind | zstd) need "$subject" ;;
@@ -99,12 +100,9 @@ for subject; do
         libssl-dev) need_if_fails 'pkg-config libssl-dev' pkg-config --exists openssl ;;
         linters)
             need shellcheck
-            need npx npm
+            require_node
             ;;
-        nodejs)
-            need node nodejs
-            need npm
-            ;;
+        nodejs) require_node ;;
         python3-venv) need_if_fails python3-venv python3 -c 'import ensurepip, venv' ;;
         python-compilers) need_packages g++ libmemcached-dev python3-dev zlib1g-dev ;;
         test-programs)

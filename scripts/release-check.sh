@@ -32,10 +32,7 @@ obstacles() {
             ;;
         test-arm)
             [ "$(uname -m)" = x86_64 ] || echo "needs x86-64"
-            has rustup || has micromamba || echo "needs rustup or micromamba"
-            ;;
-        test-sanitizer)
-            rustup run nightly rustc --version > /dev/null 2>&1 || echo "needs a nightly Rust from rustup"
+            has rustup || echo "needs rustup"
             ;;
         image-test)
             [ -x "${COMPOSE:-}" ] || has micromamba || echo "needs micromamba or COMPOSE"

@@ -29,7 +29,7 @@ jobs:
           - soak-retention
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The test network needs namespaces. ci.yml explains the other options.
       options: --init --privileged --tmpfs /dev/shm:rw,exec,size=4g
     env:
@@ -38,6 +38,9 @@ jobs:
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
       - run: git config --global --add safe.directory "$PWD"
+      - uses: actions/setup-node@8fccf151e3ba8038c300f83b40c8fd1e94f9c5ce # v7.2.0
+        with:
+          node-version: 26
       - run: make ${{ matrix.target }}
       - if: failure() && matrix.target == 'fuzz'
         uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0

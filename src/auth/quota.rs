@@ -50,7 +50,7 @@ impl UserQuota {
         let taken =
             self.usage
                 .connections
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
                     (count < connections_max).then_some(count + 1)
                 });
         taken
@@ -105,7 +105,7 @@ impl Usage {
     fn spend(&self, rate_max: u32, now_s: u32) -> bool {
         let spent = self
             .requests
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |requests| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |requests| {
                 let second = requests >> 32;
                 let count = if second == u64::from(now_s) {
                     requests & u64::from(u32::MAX)

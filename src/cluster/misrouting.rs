@@ -81,7 +81,7 @@ impl ReadSamples {
         let spend = |left: u32| left.checked_sub(1);
         let spent = self
             .budget
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, spend);
         if spent.is_ok() {
             let _ = self.sender.try_send(read());
         }

@@ -11,9 +11,7 @@ use std::sync::{Arc, LazyLock};
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -21,6 +19,8 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
     SignatureScheme,
 };
+
+use super::crypto;
 
 pub(crate) type Certificates = Vec<CertificateDer<'static>>;
 
@@ -64,7 +64,7 @@ pub(crate) fn client_config(
     own: Option<(Certificates, PrivateKeyDer<'static>)>,
     host_names: Arc<HostNames>,
 ) -> Result<Arc<ClientConfig>, Error> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(crypto::provider());
     let verifier = TrustedServers::new(trusted, host_names);
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
@@ -180,7 +180,7 @@ pub(crate) fn explain_skipped(pem: &[u8]) -> Option<&'static str> {
 }
 
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
-    LazyLock::new(|| ring::default_provider().signature_verification_algorithms);
+    LazyLock::new(|| crypto::provider().signature_verification_algorithms);
 
 /// Implements the methods that the server and client certificate verifiers have in common.
 macro_rules! verify_signatures {

@@ -49,7 +49,7 @@ impl DecodedKey {
             size: text.len() / 4 * 3 - padding,
         };
         let digit_count = text.len() - padding;
-        for (group, quad) in text.chunks_exact(4).enumerate() {
+        for (group, quad) in text.as_chunks::<4>().0.iter().enumerate() {
             let mut word = 0_u32;
             for (at, &byte) in quad.iter().enumerate() {
                 let is_padding = group * 4 + at >= digit_count;

@@ -95,7 +95,7 @@ pub fn push_line(out: &mut Vec<u8>, value: u32) {
     let zeros = (word | 1 << 24).trailing_zeros() / 8;
     let digits = word | 0x3030_3030;
     let count = 4 - zeros;
-    let line_end = u64::from(u16::from_le_bytes([b'\r', b'\n']));
+    let line_end = u64::from(u16::from_le_bytes(*b"\r\n"));
     let word = u64::from(digits >> (8 * zeros)) | line_end << (8 * count);
     let end = out.len() + count as usize + CRLF.len();
     out.extend_from_slice(&word.to_le_bytes());

@@ -285,15 +285,6 @@ fn the_python_examples_of_the_first_pages_work() {
     run_python_examples("docs/getting-started.md");
 }
 
-/// The cargo that `make rust` installs on Debian 12 cannot clone, because the system's libgit2 is too old for it.
-#[test]
-fn no_page_lets_cargo_clone_the_repository() {
-    for page in pages() {
-        let text = std::fs::read_to_string(&page).expect("text");
-        assert!(!text.contains(" --git "), "{}", page.display());
-    }
-}
-
 /// larderd does not start as root without an account.
 #[test]
 fn commands_with_a_root_prompt_select_an_account() {

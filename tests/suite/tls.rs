@@ -151,9 +151,12 @@ fn the_cause_of_failed_handshakes_is_reported() {
         let foreign = other_authority.path("app", ending);
         fs::copy(foreign, authority.path("foreign", ending)).unwrap();
     }
-    let trusts_nobody = ClientConfig::builder()
-        .with_root_certificates(RootCertStore::empty())
-        .with_no_client_auth();
+    let trusts_nobody =
+        ClientConfig::builder_with_provider(Arc::new(larder::net::crypto::provider()))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
     let words = format!("{},ssl_verify_mode=2", authority.words());
     for (client, cause) in [
         (authority.client(None), "no_certificate"),

@@ -303,9 +303,13 @@ fn expect_renewed_client_certificate(option: &str, flags: impl FnOnce(SocketAddr
     let authority = Authority::new();
     let mut roots = RootCertStore::empty();
     roots.add(on_disk(&authority, "ca")).unwrap();
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots)).build();
+    let provider = Arc::new(larder::net::crypto::provider());
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider)).build();
     let key = PrivateKeyDer::from_pem_file(authority.path("server", "key")).unwrap();
-    let config = ServerConfig::builder()
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
         .with_client_cert_verifier(verifier.unwrap())
         .with_single_cert(vec![on_disk(&authority, "server")], key);
     let config = Arc::new(config.unwrap());

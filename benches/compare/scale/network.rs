@@ -70,7 +70,7 @@ pub(super) fn measure_reconnect(setup: &Setup<'_>) -> io::Result<Vec<Row>> {
     ];
     let mut reply = Vec::new();
     let turn = |_, cache: &mut Cache| {
-        let batches = exchanges.chunks_exact(CLIENT_COUNT).cycle();
+        let batches = exchanges.as_chunks::<CLIENT_COUNT>().0.iter().cycle();
         for batch in batches.take(RECONNECT_COUNT) {
             let mut streams = Vec::new();
             for exchange in batch {
@@ -119,7 +119,7 @@ fn compare_udp(setup: &Setup<'_>, value_size: usize) -> io::Result<Row> {
     };
     let mut caches = [start(&setup.options.peer)?, start(&setup.options.larderd)?];
     let turn = |index: usize, _: &mut Cache| {
-        let batches = exchanges.chunks_exact(CLIENT_COUNT).cycle();
+        let batches = exchanges.as_chunks::<CLIENT_COUNT>().0.iter().cycle();
         for (batch, id) in batches.take(UDP_COUNT).zip(0_u16..) {
             for (socket, exchange) in clients[index].iter().zip(batch) {
                 let header = [id, 0, 1, 0].map(u16::to_be_bytes);

@@ -129,8 +129,8 @@ mod tests {
                 lower[at] = b'j';
                 assert!(Key::new(&lower) < key);
             }
-            let encoded = postcard::to_allocvec(&bytes).unwrap();
-            assert_eq!(postcard::to_allocvec(&key).unwrap(), encoded);
+            let encoded = postcard::to_vec(&bytes).unwrap();
+            assert_eq!(postcard::to_vec(&key).unwrap(), encoded);
             assert_eq!(postcard::from_bytes(&encoded), Ok(key));
         }
     }

@@ -60,7 +60,7 @@ impl NodeConnection {
 
     pub(super) fn call(&mut self, request: &Request) -> ClientResult<Reply> {
         let mut bytes = Vec::new();
-        let message = postcard::to_allocvec(request).expect("all lengths are known");
+        let message = postcard::to_vec(request).expect("all lengths are known");
         messages::move_request(&mut bytes, &message);
         self.0.send(&bytes)?;
         let line = self.0.line()?;

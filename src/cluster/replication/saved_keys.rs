@@ -1,9 +1,11 @@
 //! The dirty keys in a saved state, which is written and read as a stream so that they are never in memory twice.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 
 use larder_base::limits::KEY_SIZE_MAX;
+use postcard::UnexpectedEnd;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -121,19 +123,18 @@ struct Stream<'d, I>(&'d mut I);
 
 impl<'d, I: Iterator<Item = u8>> postcard::de_flavors::Flavor<'d> for Stream<'d, I> {
     type Remainder = ();
-    type Source = ();
+    type PopError = UnexpectedEnd;
+    type FinalizeError = Infallible;
 
-    fn pop(&mut self) -> postcard::Result<u8> {
-        self.0
-            .next()
-            .ok_or(postcard::Error::DeserializeUnexpectedEnd)
+    fn pop(&mut self) -> Result<u8, UnexpectedEnd> {
+        self.0.next().ok_or(UnexpectedEnd)
     }
 
-    fn try_take_n(&mut self, _: usize) -> postcard::Result<&'d [u8]> {
-        Err(postcard::Error::WontImplement)
+    fn try_take_n(&mut self, _: usize) -> Result<&'d [u8], UnexpectedEnd> {
+        Err(UnexpectedEnd)
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }
@@ -147,10 +148,10 @@ mod tests {
         let changes = [Change::Touched, Change::Stored, Change::Deleted];
         let entry = |number: usize| (format!("{number:0250}").into_bytes(), changes[number % 3]);
         let list: Vec<_> = (0..2000).map(entry).collect();
-        let bytes = postcard::to_allocvec(&list).unwrap();
+        let bytes = postcard::to_vec(&list).unwrap();
         let keys: SavedKeys = read(&mut bytes.iter().copied()).unwrap();
         let mut written: Vec<(Vec<u8>, Change)> =
-            postcard::from_bytes(&postcard::to_allocvec(&keys).unwrap()).unwrap();
+            postcard::from_bytes(&postcard::to_vec(&keys).unwrap()).unwrap();
         written.sort_by(|one, other| one.0.cmp(&other.0));
         assert_eq!(written, list);
         assert!(read::<SavedKeys>(&mut bytes.into_iter().take(1000)).is_none());

@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::config::tls::{TlsVersion, verify};
 use crate::limits::{CERTIFICATE_FILE_SIZE_MAX, TLS_SESSION_COUNT_MAX};
 use crate::net::chain::{Chain, now_unix_s};
+use crate::net::crypto;
 use crate::net::trusted_certificates::{Certificates, TrustedClients, explain_skipped};
 use crate::net::x509::Certificate;
 use crate::util::atomic_file;
@@ -309,7 +310,7 @@ fn provider(
     settings: &CertificateSettings,
     warnings: &mut Vec<String>,
 ) -> Result<CryptoProvider, TlsError> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = crypto::provider();
     if let Some(list) = &settings.ciphers {
         let chosen = suites(list, warnings)?;
         provider.cipher_suites.retain(|suite| {

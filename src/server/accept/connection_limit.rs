@@ -137,7 +137,7 @@ impl ConnectionLimit {
         let take = |taken| (taken < limit).then_some(taken + 1);
         let taken = self
             .taken
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, take);
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, take);
         taken.ok().map(|_| Reservation(self))
     }
 

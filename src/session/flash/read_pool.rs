@@ -40,7 +40,7 @@ impl ReadPool {
     pub(super) fn try_reserve(self: &Arc<Self>, size: u64, limit: u64) -> Option<ReadPermit> {
         let add = |used| (used == 0 || used + size <= limit).then_some(used + size);
         self.used
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, add)
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, add)
             .ok()?;
         Some(ReadPermit {
             pool: Arc::clone(self),

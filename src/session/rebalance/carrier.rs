@@ -137,8 +137,7 @@ pub(super) struct LinkCarrier<'a> {
 }
 
 fn push(out: &mut Vec<u8>, record: &Record<'_>, bytes: &[u8]) {
-    let encoded = postcard::to_extend(&(record, bytes.len()), std::mem::take(out));
-    *out = encoded.expect("a vector has room");
+    postcard::to_extend(&(record, bytes.len()), out).expect("a vector has room");
     out.extend_from_slice(bytes);
 }
 

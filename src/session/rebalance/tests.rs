@@ -56,7 +56,7 @@ fn servers() -> [TestServer; 2] {
 
 fn call(link: &mut TestClient<'_>, request: &Request) -> Reply {
     let mut bytes = Vec::new();
-    messages::move_request(&mut bytes, &postcard::to_allocvec(request).unwrap());
+    messages::move_request(&mut bytes, &postcard::to_vec(request).unwrap());
     let parts = bytes.chunks(10_000);
     let reply: Vec<u8> = parts.flat_map(|part| link.send(part)).collect();
     let (line, block) = reply.split_at(memchr::memchr(b'\n', &reply).unwrap() + 1);

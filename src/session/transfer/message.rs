@@ -3,7 +3,6 @@
 use std::io::IoSliceMut;
 use std::sync::Arc;
 
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 
 use crate::protocol::ProtocolError;
@@ -130,7 +129,7 @@ impl Session {
 /// The buffer is allocated whole. A small first allocation could be a block that this thread has freed for a worker,
 /// and glibc would then grow it in that worker's heap. In time, every worker would keep room for a large value.
 pub(crate) fn encode_message(message: &impl Serialize) -> Vec<u8> {
-    let size = postcard::serialize_with_flavor(message, Size::default());
+    let size = postcard::serialized_size(message);
     let mut bytes = vec![0; size.expect("all lengths are known")];
     postcard::to_slice(message, &mut bytes).expect("the size was measured");
     bytes

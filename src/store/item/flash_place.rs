@@ -19,11 +19,12 @@ impl FlashPlace {
 
     pub(crate) fn to_bytes(self) -> [u8; 12] {
         let mut bytes = [0; 12];
-        for (part, word) in bytes
-            .chunks_exact_mut(4)
+        let (parts, _) = bytes.as_chunks_mut();
+        for (part, word) in parts
+            .iter_mut()
             .zip([self.version, self.location, self.size])
         {
-            part.copy_from_slice(&word.to_le_bytes());
+            *part = word.to_le_bytes();
         }
         bytes
     }

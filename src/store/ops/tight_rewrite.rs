@@ -71,7 +71,7 @@ impl Store {
             .find(key.bytes, key.hash.0)?;
         let add = |total| Some(total + size).filter(|total| *total <= BUFFERED_SIZE_MAX);
         self.buffered_size
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .ok()?;
         Some(RewriteBuffer {
             bytes: Vec::with_capacity(size),

@@ -73,7 +73,7 @@ impl UploadBudget {
         size == 0
             || self
                 .0
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
                 .is_ok()
     }
 

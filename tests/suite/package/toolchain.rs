@@ -30,27 +30,20 @@ fn make_rust(distribution: &str, programs: &[(&str, &str)]) -> (Option<i32>, Str
 #[test]
 fn make_names_the_packages_that_only_root_can_install() {
     needs!("make");
-    let (code, output) = make_rust("debian", &[]);
+    let (code, output) = make_rust("debian", &[("cargo", "cargo 1.100.0")]);
     assert_eq!(code, Some(2), "{output}");
-    let wanted =
-        "apt-get install --no-install-recommends gcc libc6-dev cargo-web ca-certificates\n";
+    let wanted = "apt-get install --no-install-recommends gcc libc6-dev\n";
     assert!(output.contains(wanted), "{output}");
 }
 
 #[test]
-fn make_adds_only_the_c_compiler_to_an_existing_rust() {
+fn make_says_where_to_get_a_missing_or_old_rust() {
     needs!("make");
-    let (_, output) = make_rust("debian", &[("cargo", "cargo 1.100.0")]);
-    assert!(output.contains("recommends gcc libc6-dev\n"), "{output}");
-}
-
-#[test]
-fn make_does_not_replace_an_old_rust() {
-    needs!("make");
-    for (program, found) in [("cargo", "cargo 1.63.0"), ("rustc", "no working cargo")] {
-        let (code, output) = make_rust("debian", &[(program, "cargo 1.63.0")]);
+    for (program, found) in [("cargo", "cargo 1.99.0"), ("rustc", "no working cargo")] {
+        let (code, output) = make_rust("debian", &[(program, "cargo 1.99.0")]);
         assert_eq!(code, Some(2), "{output}");
         assert!(output.contains(&format!("but found {found}")), "{output}");
+        assert!(output.contains("https://rustup.rs"), "{output}");
         assert!(!output.contains("apt-get"), "{output}");
     }
 }
@@ -60,7 +53,7 @@ fn make_installs_nothing_on_other_distributions() {
     needs!("make");
     let compilers = [("cargo", "cargo 1.100.0"), ("cc", "")];
     assert_eq!(make_rust("fedora", &compilers), (Some(0), String::new()));
-    let (code, output) = make_rust("ubuntu", &[]);
+    let (code, output) = make_rust("ubuntu", &compilers[..1]);
     assert_eq!(code, Some(2), "{output}");
     assert!(!output.contains("apt-get"), "{output}");
 }

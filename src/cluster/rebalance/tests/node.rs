@@ -156,7 +156,7 @@ impl Carrier for LinkCarrier<'_> {
             key,
             item.map(|it| (it.value, it.expires_s.map(|at| at - epoch_s))),
         );
-        *out = postcard::to_extend(&record, std::mem::take(out)).unwrap();
+        postcard::to_extend(&record, out).unwrap();
         item.map_or(Export::Absent, |_| Export::Item(8))
     }
 

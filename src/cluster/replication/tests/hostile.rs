@@ -16,7 +16,7 @@ use super::store::{Version, value_of};
 
 /// Changes a few bytes of an encoded message. Returns `None` if the result cannot be decoded.
 fn corrupt<T: Serialize + DeserializeOwned>(message: &T, dice: &mut Dice) -> Option<T> {
-    let mut bytes = postcard::to_allocvec(message).unwrap();
+    let mut bytes = postcard::to_vec(message).unwrap();
     for _ in 0..=dice.below(2) {
         let at = dice.below(bytes.len());
         match dice.below(3) {
@@ -140,7 +140,7 @@ fn oversized_lists_are_rejected_when_decoding() {
             hints: vec![Vec::new(); count],
             ..Batch::default()
         };
-        postcard::from_bytes::<Batch>(&postcard::to_allocvec(&batch).unwrap()).is_ok()
+        postcard::from_bytes::<Batch>(&postcard::to_vec(&batch).unwrap()).is_ok()
     };
     assert!(decodes(ENTRY_COUNT_MAX));
     assert!(!decodes(ENTRY_COUNT_MAX + 1));

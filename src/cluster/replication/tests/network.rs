@@ -98,7 +98,8 @@ impl Network {
 }
 
 pub(super) fn transmit<T: Serialize + DeserializeOwned>(message: &T) -> T {
-    let encoded = postcard::to_extend(message, Vec::with_capacity(128)).unwrap();
+    let mut encoded = Vec::with_capacity(128);
+    postcard::to_extend(message, &mut encoded).unwrap();
     postcard::from_bytes(&encoded).unwrap()
 }
 

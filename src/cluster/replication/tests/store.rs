@@ -123,7 +123,7 @@ impl MapStore {
 
 pub(super) fn value_of(version: Version) -> Value {
     Value {
-        data: postcard::to_allocvec(&version).unwrap(),
+        data: postcard::to_vec(&version).unwrap(),
         client_flags: 0,
         ttl_s: None,
         binary_key: false,

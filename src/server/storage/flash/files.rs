@@ -246,7 +246,7 @@ impl FlashFiles {
                 .map(|(page, &fill)| (page.version, page.bucket as u32, fill))
                 .collect(),
         };
-        let bytes = postcard::to_allocvec(&saved).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(&saved).map_err(io::Error::other)?;
         let size = u32::try_from(bytes.len()).map_err(io::Error::other)?;
         let checksum = crc32fast::hash(&bytes);
         let state = [

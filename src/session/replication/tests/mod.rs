@@ -88,7 +88,7 @@ fn send_requests(primary: &TestServer, peer: Option<&TestServer>) {
         };
         let reply = peer.map(|peer| {
             let mut bytes = Vec::new();
-            messages::replicate_request(&mut bytes, &postcard::to_allocvec(&request).unwrap());
+            messages::replicate_request(&mut bytes, &postcard::to_vec(&request).unwrap());
             let mut client = peer.client(2);
             let parts = bytes.chunks(10_000);
             let reply: Vec<u8> = parts.flat_map(|part| client.send(part)).collect();
