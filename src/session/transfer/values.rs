@@ -188,7 +188,13 @@ impl Shared {
             Form::Compressed(dictionary) => {
                 return self.write_compressed(key, value, dictionary.as_ref(), (mark, fills));
             }
-            Form::LeftPlain => fills.count_dense(size),
+            Form::LeftPlain => {
+                fills.count_dense(size);
+                // Without eviction, all items of a full peer must fit, so they need a margin.
+                if !self.store.evicts() {
+                    compress = Compress::Now;
+                }
+            }
             Form::Plain if is_fill => compress = fills.count_plain(size),
             Form::Plain => {}
         }

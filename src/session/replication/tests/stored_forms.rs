@@ -1,6 +1,6 @@
 //! Compressed values in a resync and a recovery.
 
-use super::{TwoNodes, first_key, keys_of, lose_peer, node, set};
+use super::{TwoNodes, config, first_key, keys_of, lose_peer, node, set, started, unstarted};
 use crate::cluster::replication::{Cause, Form, Items, Mark, Value};
 use crate::session::testing::TestServer;
 use crate::store::{Put, SharedDictionaries};
@@ -123,5 +123,28 @@ fn only_values_that_the_peer_has_not_tried_to_compress_start_a_bulk_load() {
             value.data
         );
         assert_eq!(shared.replication().unwrap().fills.announce(), is_load);
+    }
+}
+
+/// The items of a full peer would otherwise need all of the memory, so a few more partly filled pages would lose some.
+#[test]
+fn a_node_that_cannot_evict_compresses_what_the_peer_has_left_plain() {
+    for (evict, expected_count) in [(true, 0), (false, 1)] {
+        let mut config = config();
+        config.store.evict = evict;
+        let target = started(unstarted(1, config));
+        let shared = &target.shared;
+        let now = shared.clock.now();
+        shared.store.adopt_dictionary(text(2000).as_bytes(), now);
+        let value = Value {
+            data: text(500).into_bytes(),
+            client_flags: 0,
+            ttl_s: None,
+            binary_key: false,
+            idle_s: 0,
+            form: Form::LeftPlain,
+        };
+        shared.write(first_key().as_bytes(), &value, Mark::None, Cause::Fill);
+        assert_eq!(compressed_count(&target), expected_count);
     }
 }
