@@ -72,6 +72,10 @@ fn run_history(seed: u64) -> Result<(), &'static str> {
             world.run(dice.pick(&[0, 100, 1200, 4000]));
         }
         world.run(NOTICE_MS);
+        // A cached answer can end a partition later than the event.
+        while world.now < world.resolved_at + NOTICE_MS {
+            world.tick();
+        }
         check(&world)?;
     }
 

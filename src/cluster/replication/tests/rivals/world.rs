@@ -61,6 +61,8 @@ pub(super) struct World {
     pub(super) sources: [IpAddr; 2],
     /// The rival that the name server names.
     pub(super) named: usize,
+    /// When a peer's resolver last gave a new answer.
+    pub(super) resolved_at: u64,
     pub(super) latest: Vec<Option<Version>>,
     pub(super) fence_count: usize,
     pub(super) now: u64,
@@ -88,6 +90,7 @@ impl World {
             rivals: Default::default(),
             sources: [1, 2].map(|host| [10, 0, 0, host].into()),
             named: 0,
+            resolved_at: 0,
             fence_count: 0,
             now: 0,
         };
@@ -210,6 +213,9 @@ impl World {
     fn send_to_rivals(&mut self) {
         for peer in self.peers.iter_mut().filter(|peer| peer.node.is_up()) {
             if self.now >= peer.looked_up_at + peer.dns_delay_ms {
+                if peer.named != self.named {
+                    self.resolved_at = self.now;
+                }
                 (peer.named, peer.looked_up_at) = (self.named, self.now);
             }
             exchange(&peer.node, self.place, &self.layout, |request| {
