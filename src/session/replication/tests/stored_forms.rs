@@ -15,6 +15,17 @@ fn text(size: usize) -> String {
     text
 }
 
+fn small_value(form: Form) -> Value {
+    Value {
+        data: text(500).into_bytes(),
+        client_flags: 0,
+        ttl_s: None,
+        binary_key: false,
+        idle_s: 0,
+        form,
+    }
+}
+
 /// Stores a compressed value of each size, although the node has plenty of memory. Returns their keys.
 fn store_compressed(server: &TestServer) -> Vec<String> {
     let (store, now) = (&server.shared.store, server.shared.clock.now());
@@ -108,14 +119,7 @@ fn an_invalid_value_deletes_its_key_and_is_counted() {
 fn only_values_that_the_peer_has_not_tried_to_compress_start_a_bulk_load() {
     let target = node(1);
     for (form, is_load) in [(Form::LeftPlain, false), (Form::Plain, true)] {
-        let value = Value {
-            data: text(500).into_bytes(),
-            client_flags: 0,
-            ttl_s: None,
-            binary_key: false,
-            idle_s: 0,
-            form,
-        };
+        let value = small_value(form);
         let shared = &target.shared;
         shared.write(first_key().as_bytes(), &value, Mark::Replica, Cause::Fill);
         assert_eq!(
@@ -136,14 +140,7 @@ fn a_node_that_cannot_evict_compresses_what_the_peer_has_left_plain() {
         let shared = &target.shared;
         let now = shared.clock.now();
         shared.store.adopt_dictionary(text(2000).as_bytes(), now);
-        let value = Value {
-            data: text(500).into_bytes(),
-            client_flags: 0,
-            ttl_s: None,
-            binary_key: false,
-            idle_s: 0,
-            form: Form::LeftPlain,
-        };
+        let value = small_value(Form::LeftPlain);
         shared.write(first_key().as_bytes(), &value, Mark::None, Cause::Fill);
         assert_eq!(compressed_count(&target), expected_count);
     }
