@@ -169,6 +169,8 @@ pub(super) enum Safeguard {
     NoListWaits,
     /// Replicas are dropped if their primary serves without the rule.
     NoRuleDrops,
+    /// A primary drops the keys whose changes no link can deliver any more.
+    Strands,
     /// Changes are recorded before the node has a list.
     TrackWithoutList,
     /// Replicas replace the items of a file only if they are newer.

@@ -79,6 +79,11 @@ impl Rules {
             .filter(|_| !is_own_key(key))
     }
 
+    /// Must not be called for the rule of a pair.
+    pub(super) fn placement(&self, rule: usize, nodes: &[Node]) -> Placement {
+        Placement::new(self.list[rule].client, nodes, &self.unhashed)
+    }
+
     pub(super) fn by_hash(&self, hash: u64) -> Option<usize> {
         self.hashes.iter().position(|own| *own == hash)
     }
@@ -143,9 +148,9 @@ pub(super) struct Routing {
 
 impl Routing {
     pub(super) fn new(rules: &Rules, nodes: &[Node], own: usize) -> Self {
-        let placement = |rule: &CopyRule| Placement::new(rule.client, nodes, &rules.unhashed);
+        let placement = |rule| rules.placement(rule, nodes);
         Self {
-            placements: rules.list.iter().map(placement).collect(),
+            placements: (0..rules.list.len()).map(placement).collect(),
             list_hashes: rules.list_hashes(nodes),
             rules: rules.clone(),
             own,

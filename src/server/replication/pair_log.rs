@@ -1,5 +1,5 @@
 //! Log messages about a pair (`--pair`): settings that differ, a lost primary, and which node the clients use.
-//! The warning about items that were discarded after an outage also applies to `--copies`.
+//! The warnings about items that were discarded after an outage also apply to `--copies`.
 
 use std::time::Duration;
 
@@ -62,6 +62,12 @@ impl PairLog {
                 log::warn!(
                     "replication: discarding items and recovering them from their replicas, because the failover node \
                      could not record all changes of an outage"
+                );
+            }
+            if counters.discards_after_change > self.counters.discards_after_change {
+                log::warn!(
+                    "replication: discarding items, because the node list or a rule has changed while clients flushed \
+                     or changed many of them on the failover node"
                 );
             }
             for warning in self.check_drops(counters) {

@@ -442,6 +442,40 @@ fn a_node_that_was_down_when_a_late_list_arrived_drops_its_replicated_items() {
     assert_eq!(count(&returned, &cluster.keys), 1);
 }
 
+#[test]
+fn a_node_that_was_frozen_when_a_late_list_arrived_drops_the_keys_of_its_failover_during_its_pause()
+{
+    larder_test_support::long_running!();
+    let cluster = FileCluster::replicated();
+    cluster.stop_join(|join| join.signal(Signal::KILL));
+    let [failover, frozen, new] = [0, 1, 2].map(|index| &cluster.servers[index]);
+    assert!(wait_until(
+        || count(failover, &cluster.keys) == cluster.keys.len()
+    ));
+    let stays = |key: &&String| {
+        let owners = [&[failover, frozen][..], &[failover, frozen, new]];
+        owners
+            .iter()
+            .all(|nodes| owner(RULES, nodes, key).address() == frozen.address())
+    };
+    let own: Vec<String> = cluster.keys.iter().filter(stays).cloned().collect();
+    let (deleted, unchanged) = own.split_at(own.len() / 2);
+    frozen.pause();
+    let mut client = failover.connect();
+    for key in deleted {
+        client.ask(format!("delete {key}\r\n"), "DELETED\r\n");
+    }
+    for (index, server) in cluster.servers.iter().enumerate() {
+        std::fs::write(cluster.file(index), list(2, &cluster.ports)).expect("a file");
+        server.signal(Signal::HUP);
+    }
+    assert!(wait_until(|| is_paused(failover)));
+    frozen.signal(Signal::CONT);
+    assert!(wait_until(|| count(frozen, deleted) == 0));
+    assert!(is_paused(failover));
+    assert_eq!(count(frozen, unchanged), unchanged.len());
+}
+
 /// When the failover node restarts.
 #[derive(Clone, Copy, PartialEq)]
 enum Restart {

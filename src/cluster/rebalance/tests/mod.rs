@@ -80,7 +80,7 @@ fn each_safeguard_prevents_a_wrong_reply() {
         (Safeguard::StartDropsReplicas, Fault::Restart, 10_023),
         (Safeguard::NoFailoverWrites, Fault::Restart, 11_337),
         (Safeguard::OneFailoverNode, Fault::Restart, 922_439),
-        (Safeguard::PauseAwaitsList, Fault::KillAndRestart, 34_018),
+        (Safeguard::PauseAwaitsList, Fault::KillAndRestart, 140_104),
         (Safeguard::SourcesHearFirst, Fault::Kill, 1717),
         (Safeguard::WaitsForClients, Fault::LateClient, 0),
         (Safeguard::AbandonWaits, Fault::Kill, 160),

@@ -2,6 +2,9 @@
 //!
 //! The node recovers its keys from several peers, and serves those of each peer as soon as they have arrived. It is
 //! ready once it also has the peers' replicas, so that the next node may stop.
+//!
+//! With items from a file, it first waits briefly for a request from each peer. Any of them may have taken the writes of
+//! a failover under an earlier node list or rule.
 
 use std::time::Duration;
 
@@ -21,7 +24,9 @@ pub(super) fn decide(
     if previous.has_finished_startup() {
         return Service::Serving;
     }
+    let awaits_peer = |peer: &PeerView| peer.may_have_stranded_changes(now);
     let held = match rebalance_began {
+        _ if *previous.held() == Held::AllKeys && peers.iter().any(awaits_peer) => Held::AllKeys,
         Some(began) if now >= began + REBALANCE_WAIT_MAX => return Service::Provisional,
         // Paused links deliver nothing.
         Some(_) => Held::Nothing,

@@ -37,6 +37,8 @@ pub(super) struct PeerView {
     pub(super) has_just_denied: bool,
     /// When requests began to wait for the peer's items. The time of a denial does not count.
     pub(super) held_since: Duration,
+    /// This node has loaded a file, whose items the peer may know to be stale.
+    pub(super) has_file: bool,
     /// The peer has recently sent a request.
     pub(super) is_asking: bool,
     /// The peer has recently sent a request, a reply or an error.
@@ -93,6 +95,7 @@ impl PeerView {
             is_denying,
             has_just_denied: is_recent(denied_at),
             held_since: links.began.max(denied_at),
+            has_file: node.file.is_some(),
             is_asking: replica.heard_at.is_some_and(is_recent),
             is_running: answered_at.max(replica.heard_at).is_some_and(is_recent),
             heard_at: replica.heard_at,
@@ -140,6 +143,11 @@ impl PeerView {
                 !policy.test_omits(Safeguard::AwaitsPeers) && now < self.linked_at + wait
             }
         }
+    }
+
+    /// Whether the peer may be about to name stale items. See `stranded.rs`.
+    pub(super) fn may_have_stranded_changes(&self, now: Duration) -> bool {
+        self.has_file && self.heard_at.is_none() && now < self.linked_at + PEER_WAIT_MIN
     }
 
     /// Whether items can be on their way from the peer, and requests have not waited too long for them.

@@ -21,6 +21,7 @@ fn peer(contact: Contact) -> PeerView {
         is_denying: false,
         has_just_denied: false,
         held_since: Duration::ZERO,
+        has_file: false,
         is_asking: false,
         is_running: false,
         heard_at: None,

@@ -218,6 +218,15 @@ impl Cluster {
         let replica = &self.nodes[self.layout.links[link].replica];
         let reply = transmit(&replica.engine().answer(transmit(request), &replica.store));
         self.log_reply(link, &reply);
+        if let (Some(invalidation), Reply::Invalidated) = (request.invalidation(), &reply) {
+            let node = &mut self.nodes[self.layout.links[link].replica];
+            // The sender's changes conflict with all earlier writes on this node.
+            node.baseline.retain(|key, _| {
+                let name = &self.layout.keys[*key];
+                !invalidation.keys.contains(name)
+                    && !invalidation.prefixes.iter().any(|it| name.starts_with(it))
+            });
+        }
         let is_applied = matches!(reply, Reply::Batch { .. });
         let wire = &mut self.network.wires[link];
         if is_applied {

@@ -20,6 +20,7 @@ mod refusals;
 mod restarts;
 mod slow_links;
 mod status;
+mod stranded;
 mod uploads;
 
 pub(super) use clients::Sessions;
