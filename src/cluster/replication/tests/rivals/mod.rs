@@ -144,7 +144,7 @@ fn run_history_with_writes_on_rivals(seed: u64) -> Result<(), &'static str> {
                 let (key, named) = (dice.pick(&world.keys), world.named);
                 let node = &world.rivals[named].node;
                 let process = (named, node.started_at);
-                // One that has never reached the peer is a split brain.
+                // One that has never replicated with the peer is a split brain.
                 let uses_rival = node.is_ready()
                     && !node.engine().must_wait(&world.layout.keys[key])
                     && accepted.contains(&process)
@@ -168,7 +168,7 @@ fn run_history_with_writes_on_rivals(seed: u64) -> Result<(), &'static str> {
             world.tick();
             for (number, rival) in world.rivals.iter().enumerate() {
                 let process = (number, rival.node.started_at);
-                if world.is_accepted(number)
+                if world.is_replicating(number)
                     && rival.node.is_ready()
                     && !accepted.contains(&process)
                 {

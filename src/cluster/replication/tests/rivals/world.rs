@@ -47,6 +47,8 @@ pub(super) struct Peer {
     connected: Option<usize>,
     /// It has answered the last request of each rival without naming an obstacle.
     accepts: [bool; 2],
+    /// It has applied a batch from that request. A handshake alone gives a process no claim to its place.
+    has_applied: [bool; 2],
 }
 
 pub(super) struct World {
@@ -200,6 +202,7 @@ impl World {
                     let reply = (!rival.is_cut_off).then(|| answer(&peer.node, request, source));
                     let reply = reply.flatten();
                     peer.accepts[number] = !matches!(reply, None | Some(Reply::Waiting(_)));
+                    peer.has_applied[number] = matches!(reply, Some(Reply::Batch { .. }));
                     reply
                 });
             }
@@ -255,6 +258,10 @@ impl World {
 
     pub(super) fn is_accepted(&self, rival: usize) -> bool {
         self.peers.iter().all(|peer| peer.accepts[rival])
+    }
+
+    pub(super) fn is_replicating(&self, rival: usize) -> bool {
+        self.peers.iter().all(|peer| peer.has_applied[rival])
     }
 
     /// Whether the key's peer accepts the rival, but cannot send to it because the name leads nowhere.
