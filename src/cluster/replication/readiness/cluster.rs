@@ -3,8 +3,8 @@
 //! The node recovers its keys from several peers, and serves those of each peer as soon as they have arrived. It is
 //! ready once it also has the peers' replicas, so that the next node may stop.
 //!
-//! With items from a file, it first waits briefly for a request from each peer. Any of them may have taken the writes of
-//! a failover under an earlier node list or rule.
+//! With items from a file, it first waits briefly for a request from each peer. Any of them may have taken the writes
+//! of a failover under an earlier node list or rule.
 
 use std::time::Duration;
 
