@@ -1,0 +1,58 @@
+//! The socket option `TCP_INFO`.
+//!
+//! qemu-user returns only its first four bytes, which makes nix's own reader of structs panic.
+
+use std::ffi::c_void;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use nix::sys::socket::getsockopt;
+use nix::sys::socket::sockopt::Get;
+use nix::{getsockopt_impl, libc};
+
+/// The start of the kernel's `struct tcp_info`, up to `tcpi_last_data_sent`.
+type Fields = [u32; 12];
+
+struct Reader {
+    fields: Fields,
+    size: libc::socklen_t,
+}
+
+impl Get<Option<Fields>> for Reader {
+    fn uninit() -> Self {
+        Self {
+            fields: Fields::default(),
+            size: size_of::<Fields>().try_into().expect("a small size"),
+        }
+    }
+
+    fn ffi_ptr(&mut self) -> *mut c_void {
+        self.fields.as_mut_ptr().cast()
+    }
+
+    fn ffi_len(&mut self) -> *mut libc::socklen_t {
+        &raw mut self.size
+    }
+
+    #[expect(unsafe_code, reason = "the trait has this signature")]
+    unsafe fn assume_init(self) -> Option<Fields> {
+        (self.size as usize == size_of::<Fields>()).then_some(self.fields)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct TcpInfo;
+
+getsockopt_impl!(
+    TcpInfo,
+    libc::IPPROTO_TCP,
+    libc::TCP_INFO,
+    Option<Fields>,
+    Reader
+);
+
+/// The time since the last output, or else since the handshake. `None` for a Unix socket, and under qemu-user.
+pub(super) fn time_without_output(socket: &impl AsFd) -> Option<Duration> {
+    let [.., last_data_sent_ms] = getsockopt(socket, TcpInfo).ok()??;
+    Some(Duration::from_millis(last_data_sent_ms.into()))
+}
