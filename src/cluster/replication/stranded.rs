@@ -1,21 +1,27 @@
-//! The changes of a failover that no link can deliver, because the node list or a rule has changed in the meantime.
+//! The changes of a failover that no link can deliver: the node list or a rule has changed in the meantime, or the
+//! replica node has restarted from a snapshot.
 //!
 //! The primary may still have the previous values, from its file or because it was only unreachable. The replica node
-//! therefore names the changed keys in its handshakes, even during a rebalance, and the primary deletes them. If the
-//! keys do not fit into a queue, it drops all items of the rule. A node that has loaded a file holds its requests until
-//! the peers have had time for this: see `readiness/cluster.rs`.
+//! therefore names the changed keys in its handshakes, even during a rebalance, and the primary deletes them. If they
+//! are too many, it drops all items of the rule. A node that has loaded a file holds its requests until the peers have
+//! had time for this: see `readiness/cluster.rs`.
+//!
+//! Touches are left out, because their values are still right. An invalidation that arrives twice costs only misses, so
+//! unlike a change, it may be loaded from a snapshot.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use larder_base::limits::KEY_SIZE_MAX;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
 
+use super::dirty::Change;
 use super::items::Items;
-use super::link::queue::KeyQueue;
-use super::message::{FLUSH_COUNT_MAX, Invalidation, Obstacle, Reply};
+use super::message::{FLUSH_COUNT_MAX, Invalidation, LinkName, Obstacle, Reply};
 use super::policy::Safeguard;
-use super::routing::{LinkId, Role};
+use super::routing::{LinkId, Role, Rules};
 use super::status::count;
 use super::topology::{Links, Topology};
 use super::{OutgoingLink, Replication};
@@ -30,54 +36,117 @@ fn hash_name(node: &Node) -> u64 {
 }
 
 /// What one peer has yet to be told about one rule.
-#[derive(Debug)]
-struct Backlog {
-    link: OutgoingLink,
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Backlog {
+    /// A hash of the peer's name.
+    peer: u64,
+    /// The link that carries the backlog. After a restart, it may belong to another rule than `rule_prefix`.
+    #[serde(skip)]
+    rule: usize,
+    rule_prefix: Vec<u8>,
+    /// In a memory file, the link whose saved dirty set has the same changes.
+    saved_link: Option<LinkName>,
+    /// When the peer was last heard, as Unix time.
+    heard_ms: u64,
+    /// See [`Invalidation`] for the remaining fields.
     sender: u64,
-    keys: KeyQueue,
+    keys: Vec<Vec<u8>>,
     prefixes: Vec<Vec<u8>>,
+    longer_rules: Vec<Vec<u8>>,
 }
 
-#[derive(Debug, Default)]
+impl Backlog {
+    pub(super) const fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(super) fn replace_keys_with_prefix(&mut self) {
+        self.prefixes = vec![self.rule_prefix.clone()];
+        self.keys = Vec::new();
+    }
+
+    /// Must be called if the dirty set is not restored.
+    pub(super) const fn detach_from_saved_link(&mut self) {
+        self.saved_link = None;
+    }
+
+    const fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.prefixes.is_empty()
+    }
+
+    fn is_for(&self, link: &OutgoingLink) -> bool {
+        self.rule == link.rule && self.peer == hash_name(&link.peer)
+    }
+}
+
+/// A link sends its backlogs in their order. No other lock is taken under this one.
+#[derive(Debug)]
 pub(super) struct Stranded(Mutex<Vec<Backlog>>);
 
 impl Stranded {
-    pub(super) fn offer(&self, link: &OutgoingLink) -> Option<Invalidation> {
+    pub(super) fn restore(mut backlogs: Vec<Backlog>, rules: &Rules) -> Self {
+        backlogs.retain(|_| !rules.list().is_empty());
+        for backlog in &mut backlogs {
+            backlog.rule = rules.of(&backlog.rule_prefix).unwrap_or(0);
+        }
+        Self(Mutex::new(backlogs))
+    }
+
+    /// A peer that lacks a rule gets a backlog after each request, so they are merged.
+    fn add(&self, new: Backlog, count_max: usize) {
+        let mut backlogs = self.0.lock();
+        let is_same = |it: &&mut Backlog| {
+            it.peer == new.peer && it.rule_prefix == new.rule_prefix && it.saved_link.is_none()
+        };
+        let Some(known) = backlogs.iter_mut().find(is_same) else {
+            return backlogs.push(new);
+        };
+        known.heard_ms = known.heard_ms.max(new.heard_ms);
+        known.keys.extend(new.keys);
+        known.prefixes.extend(new.prefixes);
+        if known.key_count() > count_max || known.prefixes.len() > FLUSH_COUNT_MAX {
+            known.replace_keys_with_prefix();
+        }
+    }
+
+    pub(super) fn offer(&self, link: &OutgoingLink, unix_ms: u64) -> Option<Invalidation> {
         let backlogs = self.0.lock();
-        let backlog = backlogs.iter().find(|it| it.link.is_same_link(link))?;
-        let keys = backlog.keys.iter().take(KEY_COUNT_MAX);
+        let backlog = backlogs.iter().find(|it| it.is_for(link))?;
         Some(Invalidation {
             sender: backlog.sender,
-            keys: keys.map(<[u8]>::to_vec).collect(),
+            unheard_for: Duration::from_millis(unix_ms.saturating_sub(backlog.heard_ms)),
+            keys: backlog.keys.iter().take(KEY_COUNT_MAX).cloned().collect(),
             prefixes: backlog.prefixes.clone(),
+            longer_rules: backlog.longer_rules.clone(),
         })
     }
 
     /// Takes the reply to a handshake that has carried `sent`.
     pub(super) fn take_reply(&self, link: &OutgoingLink, sent: &Invalidation, reply: &Reply) {
-        self.0.lock().retain_mut(|backlog| match reply {
-            _ if !backlog.link.is_same_link(link) => true,
-            Reply::Invalidated => {
-                backlog.keys.remove(sent.keys.len());
+        let mut backlogs = self.0.lock();
+        match (reply, backlogs.iter_mut().find(|it| it.is_for(link))) {
+            (Reply::Invalidated, Some(backlog)) => {
+                if backlog.keys.starts_with(&sent.keys) {
+                    backlog.keys.drain(..sent.keys.len());
+                }
                 backlog.prefixes.retain(|it| !sent.prefixes.contains(it));
-                !backlog.is_empty()
+                backlogs.retain(|it| !it.is_empty());
             }
-            Reply::Waiting(_) => true,
+            (Reply::Waiting(_), _) => {}
             // The peer runs release 0.13.0, or does not replicate at all.
-            _ => false,
-        });
+            _ => backlogs.retain(|it| !it.is_for(link)),
+        }
+    }
+
+    /// Must be called when a link has got its saved dirty set back.
+    pub(super) fn leave_to_link(&self, name: LinkName) {
+        self.0.lock().retain(|it| it.saved_link != Some(name));
     }
 
     /// Forgets the peers that have left the list. A later node with the same name has none of their items.
     pub(super) fn keep_listed(&self, nodes: &[Node]) {
-        let is_listed = |peer: &Node| nodes.iter().any(|node| node.is_same_node(peer));
-        self.0.lock().retain(|it| is_listed(&it.link.peer));
-    }
-}
-
-impl Backlog {
-    fn is_empty(&self) -> bool {
-        self.keys.len() == 0 && self.prefixes.is_empty()
+        let is_listed = |peer| nodes.iter().any(|node| hash_name(node) == peer);
+        self.0.lock().retain(|it| is_listed(it.peer));
     }
 }
 
@@ -86,19 +155,21 @@ impl<C: Clone + Default + Eq> Replication<C> {
     pub(super) fn strand_for_list(
         &self,
         topology: &Topology<C>,
-        links: &Links<C>,
         new_nodes: &[Node],
+        items: &dyn Items<Cursor = C>,
     ) {
+        let Some(links) = &topology.links else { return };
         for rule in 0..self.rules().len() {
             let placement = self.rules.placement(rule, new_nodes);
             let peerings = links.routing.peerings().enumerate();
             for (peering, (_, peer)) in peerings.filter(|(_, it)| it.0 == rule) {
                 // A client with the new list can write a moving key here. That is no failover, and the key's old node
                 // may still need the item for the rebalance.
-                self.strand(topology, links, peering, |key| {
+                let stays = |key: &[u8]| {
                     let owner = placement.owner(key).map(|owner| &new_nodes[owner]);
                     owner.is_some_and(|owner| owner.is_same_node(&topology.nodes[peer]))
-                });
+                };
+                self.strand(topology, peering, &stays, items);
             }
         }
     }
@@ -107,64 +178,95 @@ impl<C: Clone + Default + Eq> Replication<C> {
     pub(super) fn strand(
         &self,
         topology: &Topology<C>,
-        links: &Links<C>,
         peering: usize,
-        is_failover: impl Fn(&[u8]) -> bool,
+        is_failover: &dyn Fn(&[u8]) -> bool,
+        items: &dyn Items<Cursor = C>,
     ) {
-        if self.pair.is_some() || self.policy.test_omits(Safeguard::Strands) {
-            return;
+        if let Some(backlog) = self.backlog(topology, peering, is_failover, items) {
+            self.stranded.add(backlog, self.stranded_count_max());
         }
+    }
+
+    /// What the next process must tell the peers.
+    pub(super) fn save_stranded(
+        &self,
+        topology: &Topology<C>,
+        items: &dyn Items<Cursor = C>,
+    ) -> Vec<Backlog> {
+        let mut backlogs = self.stranded.0.lock().clone();
+        if let Some(Links { routing, .. }) = &topology.links
+            && !topology.has_skipped_list
+        {
+            backlogs.extend((0..routing.peering_count()).filter_map(|peering| {
+                let role = Role::Replica;
+                Some(Backlog {
+                    saved_link: Some(routing.saved_name(LinkId { peering, role })),
+                    ..self.backlog(topology, peering, &|_| true, items)?
+                })
+            }));
+        }
+        backlogs
+    }
+
+    /// So many keys take about as much memory as they did in their dirty set.
+    fn stranded_count_max(&self) -> usize {
+        self.limits.queue(1).count
+    }
+
+    fn backlog(
+        &self,
+        topology: &Topology<C>,
+        peering: usize,
+        is_failover: &dyn Fn(&[u8]) -> bool,
+        items: &dyn Items<Cursor = C>,
+    ) -> Option<Backlog> {
+        if self.pair.is_some() || self.policy.test_omits(Safeguard::Strands) {
+            return None;
+        }
+        let links = topology.links.as_ref()?;
         let (rule, peer) = links.routing.parts(peering);
         let rule_prefix = self.rules.prefix(rule);
         let ends = &links.peerings[peering];
         let failed_at = ends.primary.lock().last_outage();
         let replica = ends.replica.lock();
+        // Otherwise, clients have flushed the primary themselves, and a flood of changes comes from clients with
+        // another list or scheme.
         let had_outage = failed_at > replica.synced_at;
+        let unheard_for = (items.now()).saturating_sub(replica.heard_at.unwrap_or(links.began));
         let mut has_all_keys = !replica.has_loss();
         let flushes = replica.outbox.flushes.undelivered().iter();
-        let prefixes: Vec<_> = (flushes.filter(|it| it.applies_to_peer))
+        let prefixes: Vec<_> = (flushes.filter(|it| it.applies_to_peer && had_outage))
             .map(|it| std::cmp::max_by_key(&it.prefix[..], rule_prefix, |it| it.len()).to_vec())
             .collect();
         drop(replica);
 
-        let peer = topology.nodes[peer].clone();
-        let link = OutgoingLink { rule, peer };
-        let mut backlogs = self.stranded.0.lock();
-        let known = backlogs.iter().position(|it| it.link.is_same_link(&link));
-        let mut backlog = match known {
-            Some(index) => backlogs.swap_remove(index),
-            None => Backlog {
-                link,
-                sender: hash_name(&topology.nodes[links.routing.own]),
-                keys: KeyQueue::default(),
-                prefixes: Vec::new(),
-            },
-        };
-        // The queue is smaller than the dirty set that it replaces, so it need not share its size with other links.
-        let limit = self.limits.queue(1);
+        let mut keys = Vec::new();
         for mut stripe in self.stripes.each() {
             let role = Role::Replica;
             let set = stripe.set(LinkId { peering, role });
-            has_all_keys &= set.unrecorded().is_none();
-            for (key, _) in set.iter().filter(|(key, _)| is_failover(key)) {
-                if !backlog.keys.has_room(limit) {
-                    has_all_keys = false;
-                    break;
-                }
-                backlog.keys.push(key);
-            }
+            let mut changed =
+                (set.iter()).filter(|(key, change)| *change != Change::Touched && is_failover(key));
+            let room = self.stranded_count_max() - keys.len();
+            keys.extend(changed.by_ref().take(room).map(|(key, _)| key.to_vec()));
+            has_all_keys &= changed.next().is_none() && set.unrecorded().is_none();
         }
-        // Without an outage, clients have flushed the primary themselves, and a flood of changes comes from clients
-        // with another list or scheme.
-        if had_outage {
-            backlog.prefixes.extend(prefixes);
-            if !has_all_keys || backlog.prefixes.len() > FLUSH_COUNT_MAX {
-                backlog.prefixes = vec![rule_prefix.to_vec()];
-            }
+        let is_longer = |it: &&[u8]| it.starts_with(rule_prefix) && *it != rule_prefix;
+        let unheard_ms = u64::try_from(unheard_for.as_millis()).unwrap_or(u64::MAX);
+        let mut backlog = Backlog {
+            peer: hash_name(&topology.nodes[peer]),
+            rule,
+            rule_prefix: rule_prefix.to_vec(),
+            saved_link: None,
+            heard_ms: items.unix_ms().saturating_sub(unheard_ms),
+            sender: hash_name(&topology.nodes[links.routing.own]),
+            keys,
+            prefixes,
+            longer_rules: (self.prefixes().filter(is_longer).map(<[u8]>::to_vec)).collect(),
+        };
+        if had_outage && !has_all_keys || backlog.prefixes.len() > FLUSH_COUNT_MAX {
+            backlog.replace_keys_with_prefix();
         }
-        if !backlog.is_empty() {
-            backlogs.push(backlog);
-        }
+        (!backlog.is_empty()).then_some(backlog)
     }
 
     /// Deletes the items that a peer has named. Resyncs remove the replicas that they may have got under the new links.
@@ -179,21 +281,23 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some(links) = topology.links.as_ref().filter(|_| is_peer) else {
             return Reply::Waiting(Obstacle::OtherList);
         };
-        if !invalidation.prefixes.is_empty() {
+        // A process that has started empty during the outage has no older item, and would lose those of its recovery.
+        let uptime = items.now().saturating_sub(self.started_at);
+        let has_older_items = self.file.is_some() || uptime >= invalidation.unheard_for;
+        if has_older_items && !invalidation.prefixes.is_empty() {
             if !items.has_room_for_flushes() {
                 return Reply::Waiting(Obstacle::Busy);
             }
-            let mut prefixes = invalidation.prefixes.clone();
-            prefixes.truncate(FLUSH_COUNT_MAX);
-            prefixes.retain(|prefix| prefix.len() <= KEY_SIZE_MAX);
-            let is_named = move |key: &[u8]| prefixes.iter().any(|it| key.starts_with(it));
+            let named = invalidation.clone();
             items.flush_where(
                 &[],
                 None,
-                Arc::new(move |key, stamp| !stamp.is_replica && !is_own_key(key) && is_named(key)),
+                Arc::new(move |key, stamp| {
+                    !stamp.is_replica && !is_own_key(key) && named.has_prefix_of(key)
+                }),
             );
             for peering in &links.peerings {
-                peering.primary.lock().require_sweep();
+                peering.primary.lock().require_resync();
             }
             count(&self.counters.discards_after_change, 1);
         }
@@ -208,7 +312,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 && link.role == Role::Primary
                 && had_item
             {
-                links.peerings[link.peering].primary.lock().require_sweep();
+                links.peerings[link.peering].primary.lock().require_resync();
             }
         }
         Reply::Invalidated

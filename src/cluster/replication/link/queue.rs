@@ -3,22 +3,22 @@
 use crate::replication::limits::QueueLimit;
 
 #[derive(Debug, Default)]
-pub(crate) struct KeyQueue {
+pub(super) struct KeyQueue {
     /// Each key follows a byte with its size.
     bytes: Vec<u8>,
     len: usize,
 }
 
 impl KeyQueue {
-    pub(crate) const fn len(&self) -> usize {
+    pub(super) const fn len(&self) -> usize {
         self.len
     }
 
-    pub(crate) const fn has_room(&self, limit: QueueLimit) -> bool {
+    pub(super) const fn has_room(&self, limit: QueueLimit) -> bool {
         self.len < limit.count && self.bytes.len() < limit.size
     }
 
-    pub(crate) fn push(&mut self, key: &[u8]) {
+    pub(super) fn push(&mut self, key: &[u8]) {
         let size = u8::try_from(key.len()).expect("a link carries only valid keys");
         self.bytes.push(size);
         self.bytes.extend_from_slice(key);
@@ -26,7 +26,7 @@ impl KeyQueue {
     }
 
     /// Removes up to `count` of the oldest keys.
-    pub(crate) fn remove(&mut self, count: usize) {
+    pub(super) fn remove(&mut self, count: usize) {
         if count >= self.len {
             *self = Self::default();
             return;
@@ -37,7 +37,7 @@ impl KeyQueue {
     }
 
     /// From the oldest.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
         let mut rest = &self.bytes[..];
         std::iter::from_fn(move || {
             let size = *rest.split_off_first()?;

@@ -223,8 +223,8 @@ impl Cluster {
             // The sender's changes conflict with all earlier writes on this node.
             node.baseline.retain(|key, _| {
                 let name = &self.layout.keys[*key];
-                !invalidation.keys.contains(name)
-                    && !invalidation.prefixes.iter().any(|it| name.starts_with(it))
+                let is_named = invalidation.keys.contains(name) || invalidation.has_prefix_of(name);
+                !is_named || node.store.get(name).is_some()
             });
         }
         let is_applied = matches!(reply, Reply::Batch { .. });

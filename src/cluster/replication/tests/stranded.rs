@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::super::{FileKind, Limits, Safeguard};
-use super::cluster::{Cluster, Exit, small_limits};
+use super::cluster::{Cluster, Exit, LONG_TTL_S, small_limits};
 use super::layout::Layout;
 use super::node::{Omission, Origin};
 use crate::Node;
@@ -32,13 +32,14 @@ fn roomy_limits() -> Limits {
     }
 }
 
-/// Deletes the first key on its replica node, overwrites the second and flushes the third.
+/// Deletes the first key on its replica node, overwrites the second, flushes the third and touches the fourth.
 fn fail_over(cluster: &mut Cluster) {
     cluster.run(500);
     cluster.delete(1, 0);
     cluster.set(1, 1);
     let prefix = cluster.layout.keys[2].clone();
     cluster.flush(1, &prefix);
+    cluster.touch(1, 3, LONG_TTL_S);
 }
 
 fn values_on(cluster: &Cluster, node: usize) -> [Option<u64>; 5] {
@@ -96,6 +97,31 @@ fn a_primary_that_has_stalled_during_a_list_change_drops_the_keys_of_its_failove
 }
 
 #[test]
+fn a_clean_restart_of_the_failover_node_leaves_no_stale_value() {
+    let snapshot = (FileKind::Snapshot, Origin::Snapshot);
+    let memory = (FileKind::Memory, Origin::MemoryFile);
+    // The list changes never, before the restart, or during it.
+    for ((kind, origin), change) in [(snapshot, 0), (snapshot, 1), (memory, 1), (memory, 2)] {
+        assert_drops_only_changed_keys(|cluster| {
+            cluster.stop(0, Exit::Saving(kind));
+            fail_over(cluster);
+            if change == 1 {
+                change_list(cluster);
+                cluster.run(500);
+            }
+            cluster.stop(1, Exit::Saving(kind));
+            if change == 2 {
+                change_list(cluster);
+            }
+            cluster.start(1, origin);
+            cluster.run(500);
+            cluster.start(0, origin);
+            cluster.run(300);
+        });
+    }
+}
+
+#[test]
 fn a_primary_that_returns_without_the_rule_drops_the_keys_of_its_failover() {
     let mut cluster = Cluster::new(Rc::new(Layout::new(2, 2, 5)), small_limits(), None);
     cluster.converge();
@@ -129,6 +155,23 @@ fn a_primary_drops_all_keys_of_the_rule_if_the_failover_node_cannot_name_them() 
     assert_eq!(values_on(&cluster, 0), [None; 5]);
     // Its replica would be stale after the next write that this node loses.
     assert_eq!(cluster.value(1, 4), None);
+}
+
+#[test]
+fn a_primary_that_starts_empty_recovers_its_keys_although_the_failover_node_cannot_name_all_changes()
+ {
+    let (mut cluster, values) = three_nodes(small_limits(), None);
+    cluster.stop(0, Exit::Crash);
+    cluster.run(500);
+    for key in 0..4 {
+        cluster.set(1, key);
+    }
+    assert!(cluster.nodes[1].has_overflowed(&cluster.layout.keys[3]));
+    change_list(&mut cluster);
+    cluster.run(500);
+    cluster.start(0, Origin::Empty);
+    cluster.run(1000);
+    assert_eq!(cluster.value(0, 4), Some(values[4]));
 }
 
 #[test]

@@ -92,3 +92,44 @@ fn a_node_that_was_frozen_during_a_list_change_drops_the_keys_of_its_failover() 
     assert!(wait_until(|| count_old(&cluster.servers[0], &changed) == 0));
     assert_eq!(count_old(&cluster.servers[0], unchanged), unchanged.len());
 }
+
+#[test]
+fn a_flush_under_a_removed_rule_spares_the_keys_of_a_longer_one() {
+    larder_test_support::long_running!();
+    let longer = "--copies=s:1=gomemcache";
+    for persistence in [&["--snapshot=FILES.snapshot"][..], &[]] {
+        let mut cluster = Cluster::start(2, &[persistence, &[longer, RULE]].concat());
+        let keys = cluster.fill("old");
+        let (kept, flushed): (Vec<_>, Vec<_>) =
+            keys.into_iter().partition(|key| key.starts_with("s:1"));
+        cluster.await_current();
+        cluster.stop(0, Signal::TERM);
+        assert!(wait_until(
+            || link_states(&cluster.servers[1])[0].0 == "apart"
+        ));
+        // So many flushes stand for all keys of the rule.
+        let mut client = cluster.servers[1].connect();
+        for number in 0..70 {
+            client.ask(format!("flush_prefix s:x{number}:\r\n"), "OK\r\n");
+        }
+        cluster.flags.pop();
+        cluster.resume_until_ready(0);
+        assert!(wait_until(|| count_old(&cluster.servers[0], &flushed) == 0));
+        assert_eq!(count_old(&cluster.servers[0], &kept), kept.len());
+    }
+}
+
+#[test]
+fn a_failover_node_that_restarts_from_its_snapshot_undoes_no_change() {
+    larder_test_support::long_running!();
+    let mut cluster = Cluster::start(2, &["--snapshot=FILES.snapshot", RULE]);
+    let keys = cluster.fill("old");
+    cluster.await_current();
+    cluster.stop(0, Signal::TERM);
+    let (changed, unchanged) = fail_over(&cluster.servers[1], &keys);
+    cluster.stop(1, Signal::TERM);
+    cluster.resume_until_ready(1);
+    cluster.resume(0);
+    assert_eq!(count_old(&cluster.servers[0], changed), 0);
+    assert_eq!(count_old(&cluster.servers[0], unchanged), unchanged.len());
+}
