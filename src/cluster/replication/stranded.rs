@@ -6,8 +6,8 @@
 //! are too many, it drops all items of the rule. A node that has loaded a file holds its requests until the peers have
 //! had time for this: see `readiness/cluster.rs`.
 //!
-//! Touches are left out, because their values are still right. An invalidation that arrives twice costs only misses, so
-//! unlike a change, it may be loaded from a snapshot.
+//! Touches are left out, because their values are still right. A backlog from a file can arrive late, or twice, so it
+//! applies only to items that the primary has loaded from an older file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +48,8 @@ pub(super) struct Backlog {
     saved_link: Option<LinkName>,
     /// When the peer was last heard, as Unix time.
     heard_ms: u64,
+    /// When the backlog was first saved, as Unix time.
+    saved_ms: Option<u64>,
     /// See [`Invalidation`] for the remaining fields.
     sender: u64,
     keys: Vec<Vec<u8>>,
@@ -79,6 +81,12 @@ impl Backlog {
     }
 }
 
+/// The highest serial numbers of the items that an invalidation applies to. `None` if it applies to none.
+struct Reach {
+    of_keys: Option<u64>,
+    of_prefixes: Option<u64>,
+}
+
 /// A link sends its backlogs in their order. No other lock is taken under this one.
 #[derive(Debug)]
 pub(super) struct Stranded(Mutex<Vec<Backlog>>);
@@ -96,7 +104,7 @@ impl Stranded {
     fn add(&self, new: Backlog, count_max: usize) {
         let mut backlogs = self.0.lock();
         let is_same = |it: &&mut Backlog| {
-            it.peer == new.peer && it.rule_prefix == new.rule_prefix && it.saved_link.is_none()
+            it.peer == new.peer && it.rule_prefix == new.rule_prefix && it.saved_ms.is_none()
         };
         let Some(known) = backlogs.iter_mut().find(is_same) else {
             return backlogs.push(new);
@@ -112,9 +120,11 @@ impl Stranded {
     pub(super) fn offer(&self, link: &OutgoingLink, unix_ms: u64) -> Option<Invalidation> {
         let backlogs = self.0.lock();
         let backlog = backlogs.iter().find(|it| it.is_for(link))?;
+        let age = |time_ms| Duration::from_millis(unix_ms.saturating_sub(time_ms));
         Some(Invalidation {
             sender: backlog.sender,
-            unheard_for: Duration::from_millis(unix_ms.saturating_sub(backlog.heard_ms)),
+            unheard_for: age(backlog.heard_ms),
+            saved_for: backlog.saved_ms.map(age),
             keys: backlog.keys.iter().take(KEY_COUNT_MAX).cloned().collect(),
             prefixes: backlog.prefixes.clone(),
             longer_rules: backlog.longer_rules.clone(),
@@ -205,6 +215,9 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 })
             }));
         }
+        for backlog in &mut backlogs {
+            backlog.saved_ms.get_or_insert(items.unix_ms());
+        }
         backlogs
     }
 
@@ -229,8 +242,7 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let ends = &links.peerings[peering];
         let failed_at = ends.primary.lock().last_outage();
         let replica = ends.replica.lock();
-        // Otherwise, clients have flushed the primary themselves, and a flood of changes comes from clients with
-        // another list or scheme.
+        // Otherwise, clients have flushed the primary themselves.
         let had_outage = failed_at > replica.synced_at;
         let unheard_for = (items.now()).saturating_sub(replica.heard_at.unwrap_or(links.began));
         let mut has_all_keys = !replica.has_loss();
@@ -257,16 +269,45 @@ impl<C: Clone + Default + Eq> Replication<C> {
             rule,
             rule_prefix: rule_prefix.to_vec(),
             saved_link: None,
+            saved_ms: None,
             heard_ms: items.unix_ms().saturating_sub(unheard_ms),
             sender: hash_name(&topology.nodes[links.routing.own]),
             keys,
             prefixes,
             longer_rules: (self.prefixes().filter(is_longer).map(<[u8]>::to_vec)).collect(),
         };
-        if had_outage && !has_all_keys || backlog.prefixes.len() > FLUSH_COUNT_MAX {
+        // Clients with another list or scheme cause a flood of changes too, but leave nothing stale.
+        let is_outage_flood = !has_all_keys
+            && had_outage
+            && self.survey.lock().rules[rule].misplaced_percent().is_none();
+        if is_outage_flood || backlog.prefixes.len() > FLUSH_COUNT_MAX {
             backlog.replace_keys_with_prefix();
         }
         (!backlog.is_empty()).then_some(backlog)
+    }
+
+    fn reach(&self, invalidation: &Invalidation, items: &dyn Items<Cursor = C>) -> Reach {
+        if let Some(saved_for) = invalidation.saved_for {
+            let age = |time_ms| Duration::from_millis(items.unix_ms().saturating_sub(time_ms));
+            let older_file = self.file.filter(|it| age(it.saved_at_ms) >= saved_for);
+            let serial = older_file.map(|file| file.serial);
+            return Reach {
+                of_keys: serial,
+                of_prefixes: serial,
+            };
+        }
+        // What a process has stored or recovered since it started during the outage is newer than any flush. Clients
+        // may still write single keys on the sender.
+        let uptime = items.now().saturating_sub(self.started_at);
+        let of_prefixes = if uptime < invalidation.unheard_for {
+            self.file.map(|file| file.serial)
+        } else {
+            Some(u64::MAX)
+        };
+        Reach {
+            of_keys: Some(u64::MAX),
+            of_prefixes,
+        }
     }
 
     /// Deletes the items that a peer has named. Resyncs remove the replicas that they may have got under the new links.
@@ -281,10 +322,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let Some(links) = topology.links.as_ref().filter(|_| is_peer) else {
             return Reply::Waiting(Obstacle::OtherList);
         };
-        // A process that has started empty during the outage has no older item, and would lose those of its recovery.
-        let uptime = items.now().saturating_sub(self.started_at);
-        let has_older_items = self.file.is_some() || uptime >= invalidation.unheard_for;
-        if has_older_items && !invalidation.prefixes.is_empty() {
+        let reach = self.reach(invalidation, items);
+        if let Some(serial_max) = reach.of_prefixes
+            && !invalidation.prefixes.is_empty()
+        {
             if !items.has_room_for_flushes() {
                 return Reply::Waiting(Obstacle::Busy);
             }
@@ -293,7 +334,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
                 &[],
                 None,
                 Arc::new(move |key, stamp| {
-                    !stamp.is_replica && !is_own_key(key) && named.has_prefix_of(key)
+                    stamp.serial <= serial_max
+                        && !stamp.is_replica
+                        && !is_own_key(key)
+                        && named.has_prefix_of(key)
                 }),
             );
             for peering in &links.peerings {
@@ -304,13 +348,14 @@ impl<C: Clone + Default + Eq> Replication<C> {
         let is_valid = |key: &&Vec<u8>| key.len() <= KEY_SIZE_MAX && !is_own_key(key);
         for key in invalidation.keys.iter().filter(is_valid) {
             let stripe = self.stripes.lock_key(key);
-            let had_item = items.stamp(key).is_some();
+            if (items.stamp(key)).is_none_or(|stamp| Some(stamp.serial) > reach.of_keys) {
+                continue;
+            }
             items.delete(key);
             drop(stripe);
             // A tombstone would also remove what clients have written on the replica node.
             if let Some(link) = links.routing.link_of(key)
                 && link.role == Role::Primary
-                && had_item
             {
                 links.peerings[link.peering].primary.lock().require_resync();
             }

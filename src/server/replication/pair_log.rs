@@ -66,8 +66,8 @@ impl PairLog {
             }
             if counters.discards_after_change > self.counters.discards_after_change {
                 log::warn!(
-                    "replication: discarding items, because the node list or a rule has changed while clients flushed \
-                     or changed many of them on the failover node"
+                    "replication: discarding items, because clients have flushed them or changed many of them in a \
+                     failover that its node can no longer deliver"
                 );
             }
             for warning in self.check_drops(counters) {

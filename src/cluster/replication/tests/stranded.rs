@@ -122,6 +122,51 @@ fn a_clean_restart_of_the_failover_node_leaves_no_stale_value() {
 }
 
 #[test]
+fn a_failover_node_that_returns_late_or_twice_spares_what_the_primary_has_stored_since() {
+    let (mut cluster, values) = three_nodes(roomy_limits(), None);
+    let stop = Exit::Saving(FileKind::Snapshot);
+    cluster.stop(0, stop);
+    fail_over(&mut cluster);
+    cluster.stop(1, stop);
+    let backup = cluster.nodes[1].snapshot.clone();
+    cluster.start(0, Origin::Snapshot);
+    cluster.run(1000);
+    let [one, two] = [1, 2].map(|key| cluster.set(0, key));
+    cluster.start(1, Origin::Snapshot);
+    cluster.run(1000);
+    let expected = [None, Some(one), Some(two), Some(values[3]), Some(values[4])];
+    assert_eq!(values_on(&cluster, 0), expected);
+
+    cluster.stop(0, stop);
+    cluster.start(0, Origin::Snapshot);
+    cluster.run(1000);
+    cluster.stop(1, stop);
+    cluster.nodes[1].snapshot = backup;
+    cluster.start(1, Origin::Snapshot);
+    cluster.run(1000);
+    assert_eq!(values_on(&cluster, 0), expected);
+}
+
+#[test]
+fn a_flood_under_a_wrong_rule_drops_no_other_key() {
+    let (mut cluster, values) = three_nodes(small_limits(), None);
+    for _ in 0..50 {
+        cluster.set(1, 0);
+        cluster.run(10);
+    }
+    cluster.stop(0, Exit::Saving(FileKind::Snapshot));
+    cluster.run(500);
+    for key in 0..4 {
+        cluster.set(1, key);
+    }
+    assert!(cluster.nodes[1].has_overflowed(&cluster.layout.keys[3]));
+    change_list(&mut cluster);
+    cluster.start(0, Origin::Snapshot);
+    cluster.run(1000);
+    assert_eq!(cluster.value(0, 4), Some(values[4]));
+}
+
+#[test]
 fn a_primary_that_returns_without_the_rule_drops_the_keys_of_its_failover() {
     let mut cluster = Cluster::new(Rc::new(Layout::new(2, 2, 5)), small_limits(), None);
     cluster.converge();
