@@ -210,6 +210,11 @@ fn rails_fails_over_with_tls_and_authentication() {
     // The blocks for TLS and the client certificate, which the nodes of this test demand from every client.
     secure(&site, &section(CLIENTS, "TLS in Rails")[..2]);
     site.edit_config("ssl-verify-mode 1", "ssl-verify-mode 2");
+    // Peers are clients too.
+    site.append(
+        "/etc/larder/larderd.conf",
+        "replication-cert /etc/larder/server.pem\nreplication-key /etc/larder/server.key\n",
+    );
     assert_no_session_is_lost(&mut site, &puma());
 }
 
