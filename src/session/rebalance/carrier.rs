@@ -246,10 +246,26 @@ impl<'a> LinkCarrier<'a> {
             };
             return writer.fetch(&how, |fetched| matches!(fetched, Fetched::Hit(_))) == Some(true);
         }
-        let is_stored =
-            shared.write_value(key, value, Mark::None, (&self.items.fills, head.is_fill));
+        let plain = self.plain_for_margin(head, value);
+        let fills = (&self.items.fills, head.is_fill);
+        let is_stored = shared.write_value(key, plain.as_ref().unwrap_or(value), Mark::None, fills);
         self.mark_if_stale(key, head);
         is_stored
+    }
+
+    /// Without eviction, the items of a full node must fit into an equal one, whose partly filled pages differ. Only a
+    /// bulk load of plain values gains that margin.
+    fn plain_for_margin(&self, head: Head, value: &Value) -> Option<Value> {
+        match &value.form {
+            Form::Compressed(dictionary) if head.is_fill && !self.shared.store.evicts() => {
+                Some(Value {
+                    data: self.shared.decompress(&value.data, dictionary.as_ref())?,
+                    form: Form::Plain,
+                    ..*value
+                })
+            }
+            _ => None,
+        }
     }
 
     fn mark_if_stale(&self, key: &[u8], head: Head) {
