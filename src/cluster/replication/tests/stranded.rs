@@ -42,6 +42,15 @@ fn fail_over(cluster: &mut Cluster) {
     cluster.touch(1, 3, LONG_TTL_S);
 }
 
+/// Writes the first four keys on their replica node, which has room for two with [`small_limits`].
+fn overflow_failover_node(cluster: &mut Cluster) {
+    cluster.run(500);
+    for key in 0..4 {
+        cluster.set(1, key);
+    }
+    assert!(cluster.nodes[1].has_overflowed(&cluster.layout.keys[3]));
+}
+
 fn values_on(cluster: &Cluster, node: usize) -> [Option<u64>; 5] {
     [0, 1, 2, 3, 4].map(|key| cluster.value(node, key))
 }
@@ -155,11 +164,7 @@ fn a_flood_under_a_wrong_rule_drops_no_other_key() {
         cluster.run(10);
     }
     cluster.stop(0, Exit::Saving(FileKind::Snapshot));
-    cluster.run(500);
-    for key in 0..4 {
-        cluster.set(1, key);
-    }
-    assert!(cluster.nodes[1].has_overflowed(&cluster.layout.keys[3]));
+    overflow_failover_node(&mut cluster);
     change_list(&mut cluster);
     cluster.start(0, Origin::Snapshot);
     cluster.run(1000);
@@ -188,11 +193,7 @@ fn a_primary_that_returns_without_the_rule_drops_the_keys_of_its_failover() {
 fn a_primary_drops_all_keys_of_the_rule_if_the_failover_node_cannot_name_them() {
     let (mut cluster, _) = three_nodes(small_limits(), None);
     cluster.stall(0);
-    cluster.run(500);
-    for key in 0..4 {
-        cluster.set(1, key);
-    }
-    assert!(cluster.nodes[1].has_overflowed(&cluster.layout.keys[3]));
+    overflow_failover_node(&mut cluster);
     change_list(&mut cluster);
     cluster.run(500);
     cluster.resume(0);
@@ -203,15 +204,10 @@ fn a_primary_drops_all_keys_of_the_rule_if_the_failover_node_cannot_name_them() 
 }
 
 #[test]
-fn a_primary_that_starts_empty_recovers_its_keys_although_the_failover_node_cannot_name_all_changes()
- {
+fn a_primary_that_starts_empty_recovers_its_keys_after_an_overflow_of_the_failover_node() {
     let (mut cluster, values) = three_nodes(small_limits(), None);
     cluster.stop(0, Exit::Crash);
-    cluster.run(500);
-    for key in 0..4 {
-        cluster.set(1, key);
-    }
-    assert!(cluster.nodes[1].has_overflowed(&cluster.layout.keys[3]));
+    overflow_failover_node(&mut cluster);
     change_list(&mut cluster);
     cluster.run(500);
     cluster.start(0, Origin::Empty);
@@ -224,11 +220,7 @@ fn a_list_change_without_an_outage_drops_no_key_that_clients_have_left_alone() {
     let (mut cluster, values) = three_nodes(small_limits(), None);
     change_list(&mut cluster);
     let list = cluster.nodes[1].other_list.take();
-    cluster.run(500);
-    for key in 0..4 {
-        cluster.set(1, key);
-    }
-    assert!(cluster.nodes[1].has_overflowed(&cluster.layout.keys[3]));
+    overflow_failover_node(&mut cluster);
     cluster.nodes[1].other_list = list;
     cluster.run(500);
     assert_eq!(cluster.value(0, 4), Some(values[4]));
