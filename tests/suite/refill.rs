@@ -386,9 +386,8 @@ fn a_full_cache_of_large_values_fits_again() {
 }
 
 /// Fills the primary of a pair while the standby is down, and then restarts both.
-fn check_pair(values: Values) {
-    // In less memory, the partly filled pages alone are several percent.
-    for megabytes in scaled(vec![16], vec![16], vec![16, 1024]) {
+fn check_pair(values: Values, small_mb: usize) {
+    for megabytes in scaled(vec![small_mb], vec![small_mb], vec![small_mb, 1024]) {
         let mut pair = Pair::start(&[&format!("-m{megabytes}")]);
         pair.stop(Role::Standby, Signal::KILL);
         let written = load(pair.connect(Role::Primary), values);
@@ -416,13 +415,15 @@ fn check_pair(values: Values) {
 #[test]
 fn a_full_cache_of_large_values_survives_a_resync_and_a_recovery() {
     larder_test_support::long_running!();
-    check_pair(Values::Large);
+    // Overwriting the keys that arrive twice evicts a few dozen items at any size. In 16 MiB, that can exceed 1%.
+    check_pair(Values::Large, 32);
 }
 
 #[test]
 fn a_full_cache_of_html_survives_a_resync_and_a_recovery() {
     larder_test_support::long_running!();
-    check_pair(Values::Html);
+    // In less memory, the partly filled pages alone are several percent.
+    check_pair(Values::Html, 16);
 }
 
 /// The oldest keys arrive twice: from the dirty set, and from the scan.
