@@ -76,6 +76,12 @@ impl KeyRouter {
 
 impl CliContext {
     pub(super) fn key_router(&self) -> ClientResult<KeyRouter> {
+        // Where one scheme has an orphaned key, another may look for a current one.
+        if self.placements.len() > 1 {
+            return Err(ClientError::usage(
+                "this command takes only one --placement; run it once for the keys of each client library",
+            ));
+        }
         if let Some(&client) = self.placements.first() {
             let nodes = match self.cluster {
                 true => node_lists::listed(self)?,

@@ -315,9 +315,9 @@ The list of keys is kept in a temporary file, in the first writable directory am
 /dev/shm. It needs the key plus 33 bytes for each item of one server, and twice that while it is sorted. --cluster \
 needs another 16 bytes for each item of the cluster, and --resume 16 bytes of memory for each item in FILE.
 
-With --placement, which you can repeat, each key is taken only from the nodes where those clients read it. Otherwise a \
-key that two servers have is saved twice, and the later entry wins. --cluster detects the hashing scheme from client \
-requests, and adds the items that a rebalance migrates during the dump.
+With --placement, each key is taken only from the node where that client reads it. Otherwise a key that two servers \
+have is saved twice, and the later entry wins. --cluster detects the hashing scheme from client requests, and adds \
+the items that a rebalance migrates during the dump.
 
 FILE is replaced when the dump is complete. An interrupted dump leaves a partial archive in FILE.new, which --resume \
 completes. In a directory, each dump is a new file, such as backup-2026-12-31T235959Z.larder.

@@ -77,19 +77,13 @@ fn nodes_remember_the_scheme_of_the_last_rebalance_across_a_restart() {
 }
 
 #[test]
-fn a_dump_with_two_schemes_has_the_items_of_both() {
-    let servers = [(); 2].map(|()| Server::start_node(&[]));
-    connect(&servers);
-    for (prefix, rules) in [("a", Rules::Dalli), ("b", Rules::Gomemcache)] {
-        for key in (0..50).map(|number| format!("{prefix}{number}")) {
-            let mut client = owner(rules, &servers.each_ref(), &key).connect();
-            client.ask(format!("set {key} 0 0 4\r\nlive\r\n"), "STORED\r\n");
-        }
-    }
+fn a_command_for_keys_refuses_two_schemes() {
+    let server = Server::start_node(&[]);
     let schemes = ["--placement=dalli", "--placement=gomemcache"];
-    let dump = [&["--cluster", "dump"], &schemes[..]].concat();
-    let archive = larder_ok(&name(&servers[0]), &dump);
-    assert_eq!(archive.matches("live").count(), 100);
+    for command in [&["dump"][..], &["load"], &["delete", "key"]] {
+        let words = [&schemes[..], command].concat();
+        larder_fails(&name(&server), &words, 2, "only one --placement");
+    }
 }
 
 #[test]
