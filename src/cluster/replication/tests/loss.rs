@@ -84,15 +84,26 @@ fn a_lost_deletion_wins_over_an_undelivered_write_even_after_a_restart() {
 
 #[test]
 fn a_recovery_does_not_undo_a_flush_that_the_primary_could_not_queue() {
-    for mut cluster in full_sets(None) {
-        cluster.flush(0, b"a9");
-        cluster.flush(0, b"a3");
-        cluster.delete(1, 2);
-        cluster.heal();
-        cluster.converge();
-        cluster.expect_on_both(3, None);
-        assert_eq!(cluster.verdict(), Ok(()));
-        assert_ne!(cluster.network.discard_count, 0);
+    let snapshot = (Exit::Saving(FileKind::Snapshot), Origin::Snapshot);
+    for restart in [
+        None,
+        Some((MEMORY_FILE, Origin::MemoryFile)),
+        Some(snapshot),
+    ] {
+        for mut cluster in full_sets(None) {
+            cluster.flush(0, b"a9");
+            cluster.flush(0, b"a3");
+            cluster.delete(1, 2);
+            if let Some((exit, origin)) = restart {
+                cluster.stop(0, exit);
+                cluster.start(0, origin);
+            }
+            cluster.heal();
+            cluster.converge();
+            cluster.expect_on_both(3, None);
+            assert_eq!(cluster.verdict(), Ok(()));
+            assert_ne!(cluster.network.discard_count, 0);
+        }
     }
 }
 
