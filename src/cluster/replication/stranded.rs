@@ -22,6 +22,7 @@ use super::items::Items;
 use super::message::{FLUSH_COUNT_MAX, Invalidation, LinkName, Obstacle, Reply};
 use super::policy::Safeguard;
 use super::routing::{LinkId, Role, Rules};
+use super::saved::SavedLink;
 use super::status::count;
 use super::topology::{Links, Topology};
 use super::{OutgoingLink, Replication};
@@ -44,8 +45,8 @@ pub(super) struct Backlog {
     #[serde(skip)]
     rule: usize,
     rule_prefix: Vec<u8>,
-    /// In a memory file, the link whose saved dirty set has the same changes.
-    saved_link: Option<LinkName>,
+    /// The link whose saved dirty set has the keys, and their number. A file has each key only once.
+    saved_link: Option<(LinkName, usize)>,
     /// When the peer was last heard, as Unix time.
     heard_ms: u64,
     /// When the backlog was first saved, as Unix time.
@@ -62,14 +63,31 @@ impl Backlog {
         self.keys.len()
     }
 
-    pub(super) fn replace_keys_with_prefix(&mut self) {
+    fn replace_keys_with_prefix(&mut self) {
         self.prefixes = vec![self.rule_prefix.clone()];
         self.keys = Vec::new();
     }
 
-    /// Must be called if the dirty set is not restored.
-    pub(super) const fn detach_from_saved_link(&mut self) {
-        self.saved_link = None;
+    /// Must be called if a file has no room for any keys.
+    pub(super) fn forget_keys(&mut self) {
+        let saved_count = (self.saved_link.as_mut()).map_or(0, |(_, count)| std::mem::take(count));
+        if saved_count + self.key_count() > 0 {
+            self.replace_keys_with_prefix();
+        }
+    }
+
+    /// Must be called before the saved dirty sets are dropped.
+    pub(super) fn take_saved_keys(&mut self, links: &[SavedLink]) {
+        let Some((name, count)) = self.saved_link.take() else {
+            return;
+        };
+        for link in links.iter().filter(|link| link.name == name) {
+            link.changes.keys.clone().drain(|key, change| {
+                if change != Change::Touched && self.key_count() < count {
+                    self.keys.push(key.to_vec());
+                }
+            });
+        }
     }
 
     const fn is_empty(&self) -> bool {
@@ -150,7 +168,12 @@ impl Stranded {
 
     /// Must be called when a link has got its saved dirty set back.
     pub(super) fn leave_to_link(&self, name: LinkName) {
-        self.0.lock().retain(|it| it.saved_link != Some(name));
+        (self.0.lock()).retain(|it| it.saved_link.is_none_or(|(link, _)| link != name));
+    }
+
+    /// Must be called with the saved links once the first new ones have taken what is theirs.
+    pub(super) fn take_saved_keys(&self, links: &[SavedLink]) {
+        (self.0.lock().iter_mut()).for_each(|it| it.take_saved_keys(links));
     }
 
     /// Forgets the peers that have left the list. A later node with the same name has none of their items.
@@ -209,10 +232,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
         {
             backlogs.extend((0..routing.peering_count()).filter_map(|peering| {
                 let role = Role::Replica;
-                Some(Backlog {
-                    saved_link: Some(routing.saved_name(LinkId { peering, role })),
-                    ..self.backlog(topology, peering, &|_| true, items)?
-                })
+                let name = routing.saved_name(LinkId { peering, role });
+                let mut backlog = self.backlog(topology, peering, &|_| true, items)?;
+                backlog.saved_link = Some((name, std::mem::take(&mut backlog.keys).len()));
+                Some(backlog)
             }));
         }
         for backlog in &mut backlogs {
@@ -276,11 +299,8 @@ impl<C: Clone + Default + Eq> Replication<C> {
             prefixes,
             longer_rules: (self.prefixes().filter(is_longer).map(<[u8]>::to_vec)).collect(),
         };
-        // Clients with another list or scheme cause a flood of changes too, but leave nothing stale.
-        let is_outage_flood = !has_all_keys
-            && had_outage
-            && self.survey.lock().rules[rule].misplaced_percent().is_none();
-        if is_outage_flood || backlog.prefixes.len() > FLUSH_COUNT_MAX {
+        // Without an outage, a flood of changes comes from clients with another list, and leaves nothing stale.
+        if had_outage && !has_all_keys || backlog.prefixes.len() > FLUSH_COUNT_MAX {
             backlog.replace_keys_with_prefix();
         }
         (!backlog.is_empty()).then_some(backlog)

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::super::{FileKind, Limits, Safeguard};
+use super::super::{FileKind, Limits, Safeguard, SaveKind};
 use super::cluster::{Cluster, Exit, LONG_TTL_S, small_limits};
 use super::layout::Layout;
 use super::node::{Omission, Origin};
@@ -157,8 +157,8 @@ fn a_failover_node_that_returns_late_or_twice_spares_what_the_primary_has_stored
 }
 
 #[test]
-fn a_flood_under_a_wrong_rule_drops_no_other_key() {
-    let (mut cluster, values) = three_nodes(small_limits(), None);
+fn a_flood_leaves_no_stale_value_if_some_clients_had_failed_over_before_the_outage() {
+    let (mut cluster, _) = three_nodes(small_limits(), None);
     for _ in 0..50 {
         cluster.set(1, 0);
         cluster.run(10);
@@ -168,7 +168,18 @@ fn a_flood_under_a_wrong_rule_drops_no_other_key() {
     change_list(&mut cluster);
     cluster.start(0, Origin::Snapshot);
     cluster.run(1000);
-    assert_eq!(cluster.value(0, 4), Some(values[4]));
+    assert_eq!(values_on(&cluster, 0), [None; 5]);
+}
+
+#[test]
+fn a_final_state_has_each_key_of_a_failover_once() {
+    let (mut cluster, _) = three_nodes(roomy_limits(), None);
+    cluster.stop(0, Exit::Crash);
+    cluster.run(500);
+    cluster.delete(1, 0);
+    let node = &cluster.nodes[1];
+    let state = node.engine().save(SaveKind::Final, &node.store);
+    assert_eq!(state.dirty_key_count(), 1);
 }
 
 #[test]
