@@ -107,6 +107,66 @@ fn a_recovery_does_not_undo_a_flush_that_the_primary_could_not_queue() {
     }
 }
 
+#[test]
+fn an_outdated_file_that_lacks_changes_does_not_cost_the_items_of_the_peer() {
+    let omissions: [fn(&mut Cluster); 2] = [
+        |cluster| [b"a8", b"a9"].iter().for_each(|it| cluster.flush(0, *it)),
+        |cluster| (0..3).for_each(|key| _ = cluster.set(0, key)),
+    ];
+    for omit in omissions {
+        for mut cluster in full_sets(None) {
+            cluster.heal();
+            cluster.converge();
+            cluster.partition(0, 1);
+            omit(&mut cluster);
+            cluster.stop(0, MEMORY_FILE);
+            let file = cluster.nodes[0].memory_file.take();
+            cluster.heal();
+            cluster.start(0, Origin::Empty);
+            cluster.converge();
+            let values = [2, 3, 4].map(|key| (key, cluster.set(0, key)));
+            cluster.converge();
+            cluster.stop(0, Exit::Cold);
+            cluster.nodes[0].memory_file = file;
+            cluster.start(0, Origin::MemoryFile);
+            cluster.converge();
+            for (key, value) in values {
+                assert_eq!([0, 1].map(|it| cluster.value(it, key)), [Some(value); 2]);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_change_that_is_not_recorded_after_loading_an_outdated_file_is_not_undone() {
+    for flushes in [false, true] {
+        for mut cluster in full_sets(None) {
+            cluster.heal();
+            cluster.converge();
+            cluster.partition(0, 1);
+            (0..3).for_each(|key| _ = cluster.set(0, key));
+            [b"a8", b"a9"].iter().for_each(|it| cluster.flush(0, *it));
+            cluster.stop(0, MEMORY_FILE);
+            let file = cluster.nodes[0].memory_file.take();
+            cluster.heal();
+            cluster.start(0, Origin::Empty);
+            cluster.converge();
+            cluster.stop(0, Exit::Cold);
+            cluster.nodes[0].memory_file = file;
+            cluster.partition(0, 1);
+            cluster.start(0, Origin::MemoryFile);
+            if flushes {
+                cluster.flush(0, b"a3");
+            } else {
+                cluster.delete(0, 3);
+            }
+            cluster.heal();
+            cluster.converge();
+            assert_eq!([0, 1].map(|it| cluster.value(it, 3)), [None; 2]);
+        }
+    }
+}
+
 /// In this history, the standby reports a loss between the primary's overflow and the resync that settles a conflict.
 #[test]
 fn a_recovery_does_not_bring_back_the_loser_of_an_unrecorded_conflict() {
