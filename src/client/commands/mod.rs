@@ -317,8 +317,7 @@ needs another 16 bytes for each item of the cluster, and --resume 16 bytes of me
 
 With --placement, each key is taken only from the node where that client reads it. Otherwise a key that two servers \
 have is saved twice, and the later entry wins. --cluster detects the hashing scheme from client requests, and adds \
-the items that a rebalance migrates during the dump. If it finds several schemes, it fails: dump the keys of each with \
---placement and --prefix.
+the items that a rebalance migrates during the dump.
 
 FILE is replaced when the dump is complete. An interrupted dump leaves a partial archive in FILE.new, which --resume \
 completes. In a directory, each dump is a new file, such as backup-2026-12-31T235959Z.larder.

@@ -66,34 +66,6 @@ impl KnownClients {
         )
     }
 
-    /// Like [`Self::find`] for a command that cannot tell which key belongs to which scheme. Fails only if no single
-    /// scheme explains the requests, but several do. Returns `None` unless the requests show the schemes.
-    pub(crate) fn find_unmixed(
-        context: &CliContext,
-        nodes: &[Node],
-    ) -> ClientResult<Option<PlacementRules>> {
-        let samples = sample_nodes(context, nodes).unwrap_or_default();
-        let sample: RequestSample = samples.into_iter().collect();
-        let FoundClients::Known(rules) = sample.clients(nodes, &context.unhashed) else {
-            return Ok(None);
-        };
-        let fits_alone = |client: &Client| {
-            let alone = PlacementRules {
-                clients: vec![*client],
-                unhashed: rules.unhashed.clone(),
-            };
-            sample.contradiction(nodes, &alone).is_none()
-        };
-        if rules.clients.iter().any(fits_alone) {
-            return Ok(Some(rules));
-        }
-        Err(ClientError::Declined(format!(
-            "clients use several hashing schemes ({}), so orphaned keys would pass for current ones; run the command \
-             once for each, with --placement and the --prefix of its keys",
-            names(&rules)
-        )))
-    }
-
     /// Evaluates a sample of the requests to `nodes`.
     pub(super) fn from_requests(
         context: &CliContext,

@@ -1,13 +1,9 @@
 //! Commands for keys in a cluster, without `--placement`.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
 use super::rebalance::{cluster, connect, name, node, owner};
-use super::sampling::sampled;
 use crate::support::cli::{larder, larder_fails, larder_ok};
 use crate::support::server::free_port;
 use crate::support::{Server, path_text};
@@ -88,48 +84,6 @@ fn a_command_for_keys_refuses_two_schemes() {
         let words = [&schemes[..], command].concat();
         larder_fails(&name(&server), &words, 2, "only one --placement");
     }
-}
-
-#[test]
-fn a_dump_refuses_to_guess_which_of_two_schemes_a_key_has() {
-    larder_test_support::long_running!();
-    let servers = cluster(2);
-    let listed: Vec<_> = servers.iter().collect();
-    let schemes = [("a", Rules::Dalli), ("b", Rules::Gomemcache)];
-    let mut clients: Vec<_> = servers.iter().map(Server::connect).collect();
-    let mut requests = Vec::new();
-    for number in 0..500 {
-        for (prefix, rules) in schemes {
-            let key = format!("{prefix}{number}");
-            let port = owner(rules, &listed, &key).address().port();
-            let index = servers.iter().position(|it| it.address().port() == port);
-            requests.push((index.unwrap(), format!("set {key} 0 0 4\r\nlive\r\n")));
-        }
-    }
-    let first = name(&servers[0]);
-    let is_done = AtomicBool::new(false);
-    let mut write_all = || {
-        for (index, request) in &requests {
-            clients[*index].ask(request, "STORED\r\n");
-        }
-    };
-    write_all();
-    let refused = thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) {
-                write_all();
-            }
-        });
-        let refused = sampled(&first, &["--cluster", "dump"]);
-        is_done.store(true, Ordering::Relaxed);
-        refused
-    });
-    let errors = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(1), "{errors}");
-    assert!(errors.contains("several hashing schemes"), "{errors}");
-    assert!(refused.stdout.is_empty());
-    let dump = ["--cluster", "--placement=dalli", "dump", "--prefix=a"];
-    assert_eq!(larder_ok(&first, &dump).matches("live").count(), 500);
 }
 
 #[test]
