@@ -138,6 +138,31 @@ fn an_outdated_file_that_lacks_changes_does_not_cost_the_items_of_the_peer() {
 }
 
 #[test]
+fn the_undelivered_writes_of_an_outdated_file_replace_nothing_newer() {
+    for mut cluster in full_sets(None) {
+        cluster.heal();
+        cluster.converge();
+        cluster.partition(0, 1);
+        (0..2).for_each(|key| _ = cluster.set(0, key));
+        cluster.stop(0, MEMORY_FILE);
+        let file = cluster.nodes[0].memory_file.take();
+        cluster.heal();
+        cluster.start(0, Origin::Empty);
+        cluster.converge();
+        cluster.set(0, 0);
+        cluster.delete(0, 1);
+        cluster.converge();
+        cluster.stop(0, Exit::Cold);
+        cluster.nodes[0].memory_file = file;
+        cluster.start(0, Origin::MemoryFile);
+        cluster.converge();
+        for key in 0..2 {
+            assert_eq!([0, 1].map(|it| cluster.value(it, key)), [None; 2]);
+        }
+    }
+}
+
+#[test]
 fn a_change_that_is_not_recorded_after_loading_an_outdated_file_is_not_undone() {
     for flushes in [false, true] {
         for mut cluster in full_sets(None) {
