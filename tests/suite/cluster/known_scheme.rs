@@ -87,6 +87,27 @@ fn a_command_for_keys_refuses_two_schemes() {
 }
 
 #[test]
+fn a_dump_reports_the_items_that_its_scheme_leaves_out() {
+    let servers = cluster(2);
+    let listed: Vec<_> = servers.iter().collect();
+    let dump = || {
+        let words = ["--cluster", "--placement=dalli", "dump"];
+        let output = larder(&name(&servers[0]), &words, b"");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
+    };
+    let set = |server: &Server, key: &str| {
+        (server.connect()).ask(format!("set {key} 0 0 1\r\nv\r\n"), "STORED\r\n");
+    };
+    keys("a").for_each(|key| set(owner(Rules::Dalli, &listed, &key), &key));
+    assert!(!dump().contains("left out"));
+    for server in &servers {
+        keys("b").for_each(|key| set(server, &key));
+    }
+    assert!(dump().contains("12 items left out as orphaned"));
+}
+
+#[test]
 fn a_command_on_one_node_says_that_there_are_more() {
     let hint = "this covered only 1 of the cluster's 2 nodes; --cluster";
     let errors = |server: &Server, words: &[&str]| {
