@@ -104,7 +104,7 @@ fn a_dump_reports_the_items_that_its_scheme_leaves_out() {
     for server in &servers {
         keys("b").for_each(|key| set(server, &key));
     }
-    assert!(dump().contains("12 items left out as orphaned"));
+    assert!(dump().contains("12 items left out"));
 }
 
 #[test]

@@ -285,6 +285,20 @@ fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
 }
 
 #[test]
+fn a_dump_does_not_report_the_writes_of_a_failover_as_left_out() {
+    larder_test_support::long_running!();
+    let mut cluster = start_filled(3, &[]);
+    fail(&mut cluster, 2);
+    cluster.resume_until_ready(2);
+    cluster.await_current();
+    let words = ["--cluster", "--placement=dalli", "dump"];
+    let dump = larder(&name(&cluster.servers[0]), &words, b"");
+    assert_eq!(archived_count(&dump.stdout), 500);
+    let errors = String::from_utf8_lossy(&dump.stderr);
+    assert!(!errors.contains("left out"), "{errors}");
+}
+
+#[test]
 fn a_load_into_one_node_brings_back_no_session_of_another() {
     larder_test_support::long_running!();
     let cluster = start_filled(3, &[]);
