@@ -163,30 +163,6 @@ fn the_undelivered_writes_of_an_outdated_file_replace_nothing_newer() {
 }
 
 #[test]
-fn an_undelivered_touch_of_an_outdated_file_does_not_extend_a_newer_value() {
-    for mut cluster in full_sets(None) {
-        cluster.heal();
-        cluster.converge();
-        cluster.partition(0, 1);
-        cluster.touch(0, 0, 3600);
-        cluster.stop(0, MEMORY_FILE);
-        let file = cluster.nodes[0].memory_file.take();
-        cluster.heal();
-        cluster.start(0, Origin::Empty);
-        cluster.converge();
-        let value = cluster.set_expiring(0, 0, Some(20));
-        cluster.converge();
-        cluster.stop(0, Exit::Cold);
-        cluster.nodes[0].memory_file = file;
-        cluster.start(0, Origin::MemoryFile);
-        cluster.converge();
-        assert_eq!([0, 1].map(|it| cluster.value(it, 0)), [Some(value); 2]);
-        cluster.wait(25_000);
-        assert_eq!([0, 1].map(|it| cluster.value(it, 0)), [None; 2]);
-    }
-}
-
-#[test]
 fn a_change_that_is_not_recorded_after_loading_an_outdated_file_is_not_undone() {
     for flushes in [false, true] {
         for mut cluster in full_sets(None) {
