@@ -12,7 +12,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 
 use crate::support::cli::larder;
 use crate::support::packet::{Packet, opcode as op};
-use crate::support::process::{resident_growth, resident_size, test_timeout, wait_until};
+use crate::support::process::{data_size, resident_growth, test_timeout, wait_until};
 use crate::support::third_party::{in_path, needs, python, root, run};
 use crate::support::{Authority, Client, Container, Server};
 
@@ -420,7 +420,7 @@ fn a_batch_beyond_the_bound_is_explained_whichever_side_gives_up() {
     let (key, value) = ("k".repeat(KEY_SIZE), "v".repeat(VALUE_SIZE));
     witness.ask(Protocol::Text.set(&key, &value), "STORED\r\n");
     let keys = format!(" {key}").repeat(10_000);
-    let resident_before = resident_size(server.pid());
+    let resident_before = data_size(server.pid());
     let buffers_before = witness.stat("read_buf_bytes");
     // Sends a batch without end, and returns the number of such batches that the server has reported.
     let mut attempt = |is_patient: bool| {

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 
 use crate::acl::log_in;
 use crate::admin;
-use crate::support::process::{descriptor_limit, resident_growth, resident_size, wait_until};
+use crate::support::process::{data_size, descriptor_limit, resident_growth, wait_until};
 use crate::support::scale::everyday_or;
 use crate::support::server::run;
 use crate::support::tier::skip;
@@ -117,7 +117,7 @@ fn more_values_than_are_read_at_once_are_all_found() {
     client.ask(requests, replies);
     // Clients that do not read the 2.7 GB of their replies hold only what a host lends for that, 256 MiB.
     // `memory.rs` has the bounds in a tight container.
-    let size = resident_size(server.pid());
+    let size = data_size(server.pid());
     let hits = client.stat("get_hits");
     let clients: Vec<Client> = (0..100)
         .map(|_| {

@@ -150,19 +150,24 @@ pub(crate) fn huge_page_allowance() -> u64 {
     }
 }
 
-/// By how much [`resident_size`] exceeds an earlier one and the [`huge_page_allowance`].
-pub(crate) fn resident_growth(pid: u32, before: u64) -> u64 {
-    resident_size(pid).saturating_sub(before + huge_page_allowance())
+/// The part of [`resident_size`] that is not read from a file. The kernel drops and rereads the program's code at any
+/// time, which can look like a growth of many MB.
+pub(crate) fn data_size(pid: u32) -> u64 {
+    (field_kib(pid, "RssAnon:") + field_kib(pid, "RssShmem:")) * 1024
 }
 
-/// Resident memory of a process once it is stable, in bytes. A server allocates in the background after its
-/// start.
+/// By how much [`data_size`] exceeds an earlier one and the [`huge_page_allowance`].
+pub(crate) fn resident_growth(pid: u32, before: u64) -> u64 {
+    data_size(pid).saturating_sub(before + huge_page_allowance())
+}
+
+/// The [`data_size`] once it is stable. A server allocates in the background after its start.
 pub(crate) fn settled_size(pid: u32) -> u64 {
-    let mut size = resident_size(pid);
+    let mut size = data_size(pid);
     let start = Instant::now();
     while start.elapsed() < test_timeout() {
         std::thread::sleep(Duration::from_millis(300));
-        let next = resident_size(pid);
+        let next = data_size(pid);
         if next == size {
             break;
         }
