@@ -48,6 +48,8 @@ def resize(release, topology):
 def resize_empty(release):
     """An empty cluster has nothing to migrate. A plain upgrade must still change the list afterwards."""
     release.install(SHARDED)
+    # DNS may still deny that a new pod exists.
+    time.sleep(CACHE_SECONDS)
     check(_run(release, 4, "--no-such-option") != 0, "resize.sh accepted an unknown option")
     resize_to(release, 4)
     resize_to(release, 2)
