@@ -1,9 +1,13 @@
 //! Commands for keys in a cluster, without `--placement`.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
 
 use super::rebalance::{cluster, connect, name, node, owner};
+use super::sampling::sampled;
 use crate::support::cli::{larder, larder_fails, larder_ok};
 use crate::support::server::free_port;
 use crate::support::{Server, path_text};
@@ -105,6 +109,61 @@ fn a_dump_reports_the_items_that_its_scheme_leaves_out() {
         keys("b").for_each(|key| set(server, &key));
     }
     assert!(dump().contains("12 items left out"));
+}
+
+#[test]
+fn a_dump_for_two_schemes_fails_only_beside_orphaned_keys() {
+    larder_test_support::long_running!();
+    let servers = cluster(2);
+    let listed: Vec<_> = servers.iter().collect();
+    let mut clients: Vec<_> = servers.iter().map(Server::connect).collect();
+    let mut keys = Vec::new();
+    for (prefix, rules) in [("a", Rules::Dalli), ("b", Rules::Gomemcache)] {
+        for key in (0..500).map(|number| format!("{prefix}{number}")) {
+            let address = owner(rules, &listed, &key).address();
+            let index = servers.iter().position(|it| it.address() == address);
+            keys.push((index.unwrap(), key));
+        }
+    }
+    let mut write_all = || {
+        for (index, key) in &keys {
+            clients[*index].ask(format!("set {key} 0 0 4\r\nlive\r\n"), "STORED\r\n");
+        }
+    };
+    write_all();
+    let first = name(&servers[0]);
+    let mut dump_under_load = || {
+        let is_done = AtomicBool::new(false);
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !is_done.load(Ordering::Relaxed) {
+                    write_all();
+                }
+            });
+            let output = sampled(&first, &["--cluster", "dump"]);
+            is_done.store(true, Ordering::Relaxed);
+            output
+        })
+    };
+    let count = |archive: &[u8], value| String::from_utf8_lossy(archive).matches(value).count();
+
+    let whole = dump_under_load();
+    assert!(whole.status.success(), "{whole:?}");
+    assert_eq!(count(&whole.stdout, "live"), 1000);
+
+    for (index, key) in keys.iter().take(100) {
+        let request = format!("set {key} 0 0 5\r\nstale\r\n");
+        servers[1 - index].connect().ask(request, "STORED\r\n");
+    }
+    let refused = dump_under_load();
+    let errors = String::from_utf8_lossy(&refused.stderr);
+    assert_eq!(refused.status.code(), Some(1), "{errors}");
+    assert!(errors.contains("several hashing schemes"), "{errors}");
+    assert_eq!(count(&refused.stdout, "stale"), 0);
+
+    let words = ["--cluster", "--placement=dalli", "dump", "--prefix=a"];
+    let named = larder_ok(&first, &words).into_bytes();
+    assert_eq!(["live", "stale"].map(|it| count(&named, it)), [500, 0]);
 }
 
 #[test]
