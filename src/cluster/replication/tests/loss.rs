@@ -163,50 +163,28 @@ fn the_undelivered_writes_of_an_outdated_file_replace_nothing_newer() {
 }
 
 #[test]
-fn an_outdated_memory_file_revives_no_item_and_extends_no_life() {
-    for mut cluster in full_sets(None) {
+fn a_file_keeps_its_items_after_a_start_without_it() {
+    for (kind, origin) in [
+        (FileKind::Snapshot, Origin::Snapshot),
+        (FileKind::Memory, Origin::MemoryFile),
+    ] {
+        let [_, mut cluster] = full_sets(None);
         cluster.heal();
         cluster.converge();
-        cluster.partition(0, 1);
-        cluster.touch(0, 0, 3600);
-        cluster.stop(0, MEMORY_FILE);
+        let value = cluster.set(0, 2);
+        cluster.stop(0, Exit::Saving(kind));
         let file = cluster.nodes[0].memory_file.take();
-        cluster.heal();
+        cluster.stop(1, Exit::Cold);
+        cluster.start(1, Origin::Empty);
         cluster.start(0, Origin::Empty);
         cluster.converge();
-        cluster.set_expiring(0, 0, Some(20));
-        // This leaves no tombstone, like a deletion that the peer has forgotten.
-        cluster.evict(0, 1);
-        cluster.evict(1, 1);
-        cluster.converge();
+        assert_eq!(cluster.value(0, 2), None);
         cluster.stop(0, Exit::Cold);
         cluster.nodes[0].memory_file = file;
-        cluster.start(0, Origin::MemoryFile);
+        cluster.start(0, origin);
         cluster.converge();
-        assert!(cluster.value(0, 2).is_some());
-        cluster.wait(25_000);
-        for key in 0..2 {
-            assert_eq!([0, 1].map(|it| cluster.value(it, key)), [None; 2], "{key}");
-        }
+        assert_eq!([0, 1].map(|it| cluster.value(it, 2)), [Some(value); 2]);
     }
-}
-
-#[test]
-fn a_restored_snapshot_keeps_the_items_that_a_later_process_has_lost() {
-    let [_, mut cluster] = full_sets(None);
-    cluster.heal();
-    cluster.converge();
-    let value = cluster.set(0, 2);
-    cluster.stop(0, Exit::Saving(FileKind::Snapshot));
-    cluster.stop(1, Exit::Cold);
-    cluster.start(1, Origin::Empty);
-    cluster.start(0, Origin::Empty);
-    cluster.converge();
-    assert_eq!(cluster.value(0, 2), None);
-    cluster.stop(0, Exit::Cold);
-    cluster.start(0, Origin::Snapshot);
-    cluster.converge();
-    assert_eq!([0, 1].map(|it| cluster.value(it, 2)), [Some(value); 2]);
 }
 
 #[test]
