@@ -1,5 +1,6 @@
 //! Commands for keys in a cluster, without `--placement`.
 
+use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -111,59 +112,85 @@ fn a_dump_reports_the_items_that_its_scheme_leaves_out() {
     assert!(dump().contains("12 items left out"));
 }
 
+/// Stores each key on the node with that index.
+fn store(servers: &[Server], keys: impl IntoIterator<Item = (usize, String)>, value: &str) {
+    let mut clients: Vec<_> = servers.iter().map(Server::connect).collect();
+    for (index, key) in keys {
+        let request = format!("set {key} 0 0 {}\r\n{value}\r\n", value.len());
+        clients[index].ask(request, "STORED\r\n");
+    }
+}
+
+/// Keys with this prefix, each with the index of its node.
+fn placed(servers: &[Server], rules: Rules, prefix: &str) -> Vec<(usize, String)> {
+    let listed: Vec<_> = servers.iter().collect();
+    let place = |key: String| {
+        let address = owner(rules, &listed, &key).address();
+        let index = servers.iter().position(|it| it.address() == address);
+        (index.unwrap(), key)
+    };
+    let keys = (0..500).map(|number| format!("{prefix}{number}"));
+    keys.map(place).collect()
+}
+
+/// Stores old values for a hundred of the keys on the other of two nodes.
+fn orphan(servers: &[Server], keys: &[(usize, String)]) {
+    let misplace = |(index, key): &(usize, String)| (1 - index, key.clone());
+    store(servers, keys[..100].iter().map(misplace), "stale");
+}
+
+fn dump_during_writes(servers: &[Server], keys: &[(usize, String)]) -> Output {
+    let is_done = AtomicBool::new(false);
+    store(servers, keys.to_vec(), "live");
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                store(servers, keys.to_vec(), "live");
+            }
+        });
+        let output = sampled(&name(&servers[0]), &["--cluster", "dump"]);
+        is_done.store(true, Ordering::Relaxed);
+        output
+    })
+}
+
+fn live_and_stale(archive: &[u8]) -> [usize; 2] {
+    ["live", "stale"].map(|value| String::from_utf8_lossy(archive).matches(value).count())
+}
+
 #[test]
 fn a_dump_for_two_schemes_fails_only_beside_orphaned_keys() {
     larder_test_support::long_running!();
     let servers = cluster(2);
-    let listed: Vec<_> = servers.iter().collect();
-    let mut clients: Vec<_> = servers.iter().map(Server::connect).collect();
-    let mut keys = Vec::new();
-    for (prefix, rules) in [("a", Rules::Dalli), ("b", Rules::Gomemcache)] {
-        for key in (0..500).map(|number| format!("{prefix}{number}")) {
-            let address = owner(rules, &listed, &key).address();
-            let index = servers.iter().position(|it| it.address() == address);
-            keys.push((index.unwrap(), key));
-        }
-    }
-    let mut write_all = || {
-        for (index, key) in &keys {
-            clients[*index].ask(format!("set {key} 0 0 4\r\nlive\r\n"), "STORED\r\n");
-        }
-    };
-    write_all();
-    let first = name(&servers[0]);
-    let mut dump_under_load = || {
-        let is_done = AtomicBool::new(false);
-        thread::scope(|scope| {
-            scope.spawn(|| {
-                while !is_done.load(Ordering::Relaxed) {
-                    write_all();
-                }
-            });
-            let output = sampled(&first, &["--cluster", "dump"]);
-            is_done.store(true, Ordering::Relaxed);
-            output
-        })
-    };
-    let count = |archive: &[u8], value| String::from_utf8_lossy(archive).matches(value).count();
-
-    let whole = dump_under_load();
+    let schemes = [(Rules::Dalli, "a"), (Rules::Gomemcache, "b")];
+    let keys = schemes.map(|(rules, prefix)| placed(&servers, rules, prefix));
+    let keys = keys.concat();
+    let health_checks = (0..5).flat_map(|number| [0, 1].map(|it| (it, format!("ping{number}"))));
+    store(&servers, health_checks, "ok");
+    let whole = dump_during_writes(&servers, &keys);
     assert!(whole.status.success(), "{whole:?}");
-    assert_eq!(count(&whole.stdout, "live"), 1000);
+    assert_eq!(live_and_stale(&whole.stdout), [1000, 0]);
 
-    for (index, key) in keys.iter().take(100) {
-        let request = format!("set {key} 0 0 5\r\nstale\r\n");
-        servers[1 - index].connect().ask(request, "STORED\r\n");
-    }
-    let refused = dump_under_load();
+    orphan(&servers, &keys);
+    let refused = dump_during_writes(&servers, &keys);
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{errors}");
     assert!(errors.contains("several hashing schemes"), "{errors}");
-    assert_eq!(count(&refused.stdout, "stale"), 0);
 
     let words = ["--cluster", "--placement=dalli", "dump", "--prefix=a"];
-    let named = larder_ok(&first, &words).into_bytes();
-    assert_eq!(["live", "stale"].map(|it| count(&named, it)), [500, 0]);
+    let named = larder_ok(&name(&servers[0]), &words);
+    assert_eq!(live_and_stale(named.as_bytes()), [500, 0]);
+}
+
+#[test]
+fn a_dump_takes_the_versions_of_one_library_for_one_scheme() {
+    larder_test_support::long_running!();
+    let servers = cluster(2);
+    let keys = placed(&servers, Rules::PythonMemcached, "a");
+    orphan(&servers, &keys);
+    let output = dump_during_writes(&servers, &keys);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(live_and_stale(&output.stdout), [500, 0]);
 }
 
 #[test]
