@@ -65,8 +65,8 @@ pub(super) fn choose(
                 &rules.clients,
             ),
             false => ClientError::Declined(format!(
-                "{} would move different keys. Name one scheme with --placement, or use --no-move if clients use \
-                 several. Nothing was changed",
+                "{} would move different keys. Name one scheme with --placement. To change the list, use --no-move if \
+                 clients use several. Nothing was changed",
                 names(&rules)
             )),
         });
@@ -136,7 +136,7 @@ fn question(cause: &str, likely: &[Client]) -> ClientError {
         _ => "such as pymemcache, dalli or ketama (see `larder cluster owner --help`)".to_owned(),
     };
     ClientError::Declined(format!(
-        "{cause}: name the clients with --placement, {values}. If they use several schemes, only --no-move works. \
-         Nothing was changed"
+        "{cause}: name the clients with --placement, {values}. If they use several schemes, no keys can be \
+         migrated or cleaned, and only --no-move changes the list. Nothing was changed"
     ))
 }
