@@ -108,7 +108,7 @@ pub(super) fn choose(
 }
 
 /// Whether the schemes map keys to the same nodes.
-pub(crate) fn agree(rules: &PlacementRules, nodes: &[Node]) -> bool {
+fn agree(rules: &PlacementRules, nodes: &[Node]) -> bool {
     let placement = |client: &Client| Placement::new(*client, nodes, &rules.unhashed);
     let placements: Vec<_> = rules.clients.iter().map(placement).collect();
     let prefixes = || {

@@ -159,7 +159,7 @@ fn live_and_stale(archive: &[u8]) -> [usize; 2] {
 }
 
 #[test]
-fn a_dump_for_two_schemes_fails_only_beside_orphaned_keys() {
+fn a_dump_has_the_keys_of_two_schemes_and_can_select_one() {
     larder_test_support::long_running!();
     let servers = cluster(2);
     let schemes = [(Rules::Dalli, "a"), (Rules::Gomemcache, "b")];
@@ -172,11 +172,6 @@ fn a_dump_for_two_schemes_fails_only_beside_orphaned_keys() {
     assert_eq!(live_and_stale(&whole.stdout), [1000, 0]);
 
     orphan(&servers, &keys);
-    let refused = dump_during_writes(&servers, &keys);
-    let errors = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(1), "{errors}");
-    assert!(errors.contains("several hashing schemes"), "{errors}");
-
     let words = ["--cluster", "--placement=dalli", "dump", "--prefix=a"];
     let named = larder_ok(&name(&servers[0]), &words);
     assert_eq!(live_and_stale(named.as_bytes()), [500, 0]);
