@@ -65,8 +65,8 @@ pub(super) fn choose(
                 &rules.clients,
             ),
             false => ClientError::Declined(format!(
-                "{} would move different keys. Name one scheme with --placement. To change the list, use --no-move if \
-                 clients use several. Nothing was changed",
+                "{} would move different keys. Name one scheme with --placement only if all clients use it. To change \
+                 the list, use --no-move if clients use several; such a cluster cannot be cleaned. Nothing was changed",
                 names(&rules)
             )),
         });
