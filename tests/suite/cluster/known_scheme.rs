@@ -133,7 +133,7 @@ fn placed(servers: &[Server], rules: Rules, prefix: &str) -> Vec<(usize, String)
     keys.map(place).collect()
 }
 
-/// Stores old values for a hundred of the keys on the other of two nodes.
+/// Stores stale values for a hundred of the keys on the other of two nodes.
 fn orphan(servers: &[Server], keys: &[(usize, String)]) {
     let misplace = |(index, key): &(usize, String)| (1 - index, key.clone());
     store(servers, keys[..100].iter().map(misplace), "stale");
