@@ -133,6 +133,11 @@ impl ClusterConfig {
         self.replication_option().is_some()
     }
 
+    /// Whether this node has a node list, or can be added to one while it runs.
+    pub(crate) fn may_have_peers(&self) -> bool {
+        !self.has_volatile_list() || self.replicates()
+    }
+
     /// Whether only this process has the node list, so that a restart loses it.
     pub(crate) fn has_volatile_list(&self) -> bool {
         self.source() == ClusterSource::None && self.state_file.is_none() && self.pair.is_none()

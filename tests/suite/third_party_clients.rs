@@ -2,9 +2,11 @@
 
 use std::process::Command;
 
-use crate::support::Server;
+use rustix::process::Signal;
+
 use crate::support::process::test_timeout_s;
 use crate::support::third_party::{Library, in_path, needs, python, root, run};
+use crate::support::{Server, Supervisor, path_text};
 
 fn conversation(library: Library) {
     let server = Server::start(&[]);
@@ -28,6 +30,30 @@ fn two_of_200_clients_compute_an_expired_value_in_its_grace_period() {
             let (code, text) = run(python().arg(&script).args([&port, library]), "");
             let wanted = format!("computations: {computations}\n");
             assert_eq!((code, text), (Some(0), wanted), "{library}");
+        }
+    }
+}
+
+/// The packaged unit has a state directory, with which a server can join a cluster at any time.
+#[test]
+fn meta_memcache_loses_no_update_with_a_state_directory_or_after_a_restart() {
+    needs!("Python clients");
+    let script = root().join("tests/clients/meta_memcache_cas.py");
+    for option in ["--snapshot", "--memory-file"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("items");
+        let manager = Supervisor::new();
+        let environment = [
+            ("NOTIFY_SOCKET", &*manager.path("notify")),
+            ("STATE_DIRECTORY", path_text(directory.path())),
+        ];
+        for sum in ["200\n", "400\n"] {
+            let mut server = Server::start_with(&["-m8", option, path_text(&file)], &environment);
+            let port = server.address().port().to_string();
+            let (code, text) = run(python().arg(&script).arg(port), "");
+            assert_eq!((code, text.as_str()), (Some(0), sum), "{option}");
+            server.signal(Signal::TERM);
+            assert!(server.await_exit().success(), "{}", server.log());
         }
     }
 }

@@ -98,7 +98,7 @@ mod tests {
             store.put(&store.key(&key), &put, b"value", NOW);
         }
         // Marks the items as restored.
-        store.offset_cas_values(0);
+        testing::renumber(&store, 0);
         let corrected = || {
             let wanted = Ok(Expiry::at(NOW.uptime_s + 900));
             let expiry = |key: &[u8]| testing::fetch(&store, key, NOW, |hit| hit.expiry());

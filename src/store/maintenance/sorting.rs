@@ -150,6 +150,16 @@ impl Runs {
     }
 }
 
+impl QueueSorting {
+    /// Must be called when the items get new write sequence numbers, or each run would seem to have lost its end.
+    pub(crate) fn renumber(&mut self, translate: impl Fn(u32) -> u32) {
+        let classes = self.sort.iter_mut().flat_map(|it| it.queues.iter_mut());
+        for end in classes.flatten().flat_map(|runs| &mut runs.ends) {
+            end.fingerprint.sequence = translate(end.fingerprint.sequence);
+        }
+    }
+}
+
 impl Shard {
     /// Dates the last use of an item that has just arrived to `idle_s` before `now`, and has it sorted into its queue.
     pub(crate) fn backdate(&mut self, handle: ItemHandle, idle_s: u32, now: Uptime) {

@@ -31,7 +31,7 @@ pub fn write_with(store: &Store, now: Now, mut between: impl FnMut(usize)) -> Ve
 pub fn read(store: &Store, file: &[u8], now: Now) -> Result<Restored, SnapshotError> {
     let input = &mut Cursor::new(file);
     let shift = TimeShift::new(&Trailer::find(input)?, now);
-    store.begin_restore(&shift, 0);
+    store.begin_restore(&shift);
     let restore = Restore::new(store, &shift, now);
     restore.load(input, || Some(now))?;
     Ok(restore.finish(now))

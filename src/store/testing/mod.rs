@@ -16,7 +16,8 @@ pub mod model;
 use larder_base::time::Now;
 
 use super::{
-    Fetch, Fetched, Hit, LruPolicy, Miss, Pin, Put, PutReply, PutStatus, Store, StoreConfig,
+    Fetch, Fetched, Hit, LruPolicy, Miss, Pin, Put, PutReply, PutStatus, Renumbering, Store,
+    StoreConfig,
 };
 
 pub const NOW: Now = Now {
@@ -100,6 +101,11 @@ pub fn send(store: &Store, mut pin: Pin, part_size: usize) -> Vec<u8> {
     }
     store.unpin(pin);
     sent
+}
+
+/// [`Store::renumber`] on one thread.
+pub fn renumber(store: &Store, random: u64) -> Renumbering {
+    store.renumber(random, |work| (0..store.shard_count()).for_each(work))
 }
 
 pub fn used_chunks(store: &Store) -> u64 {

@@ -263,8 +263,8 @@ fn a_cas_value_of_one_node_does_not_match_on_the_other() {
     let after = cas_values(&new);
     assert!(BTreeSet::from_iter(&before).is_disjoint(&BTreeSet::from_iter(&after)));
     assert!(
-        after.iter().all(|cas| *cas < 1 << 53),
-        "not exact in a double"
+        after.iter().all(|cas| *cas < 1 << 31),
+        "too large for some clients"
     );
     for (values, reply) in [(before, "EXISTS\r\n"), (after, "STORED\r\n")] {
         let request = |(key, cas)| (format!("cas {key} 0 0 1 {cas}\r\nw\r\n"), reply.to_owned());

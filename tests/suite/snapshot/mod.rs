@@ -183,9 +183,9 @@ fn items_are_restored_after_sigkill_with_other_settings() {
         assert!(stale.starts_with("HD s1 kc3RhbGU= b"), "{stale}");
         client.ask("mg middle f v\r\n", format!("VA 60000 f3\r\n{middle}\r\n"));
         client.ask("mg large f v\r\n", format!("VA 7000000 f7\r\n{large}\r\n"));
-        for (key, cas) in ["plain", "large", "ttl"].iter().zip(&cas) {
-            assert_eq!(client.command(&format!("mg {key} c")), *cas, "{key}");
-        }
+        // The killed process has handed out further values, so all items get new ones.
+        let restored = ["plain", "large", "ttl"].map(|key| client.command(&format!("mg {key} c")));
+        assert!(restored.iter().all(|it| !cas.contains(it)), "{restored:?}");
         client.ask("get after\r\n", "END\r\n");
         // New items get a higher CAS than restored ones.
         client.ask("set newer 0 0 1\r\nn\r\n", "STORED\r\n");
@@ -195,7 +195,8 @@ fn items_are_restored_after_sigkill_with_other_settings() {
                 .expect("a cas")
         };
         let newer = number(&client.command("mg newer c"));
-        assert!(cas.iter().all(|cas| number(cas) < newer), "{newer}");
+        assert!(restored.iter().all(|cas| number(cas) < newer), "{newer}");
+        assert!(newer < 1 << 31, "{newer}");
         kill(server);
     }
 }

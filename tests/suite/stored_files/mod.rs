@@ -197,7 +197,10 @@ pub(crate) fn expect_items(server: &Server, with_cas: bool) {
             let cas = client.command(&format!("mg {key}{base64} c"));
             match item.cas {
                 Some(own) => assert_eq!(cas, format!("HD c{own}"), "{key}"),
-                None => assert_ne!(cas, "HD c0", "{key}"),
+                None => {
+                    let number = cas.strip_prefix("HD c").and_then(|it| it.parse().ok());
+                    assert!(number > Some(0_i32), "{key}: {cas}");
+                }
             }
         }
     }

@@ -9,14 +9,7 @@ use crate::clock::IDLE_MAX_S;
 use crate::flush::prefixes::PrefixSet;
 use crate::slot::Exempt;
 
-/// Upper bound on the writes to a shard per second. Each write uses up one sequence number.
-const WRITES_PER_S_MAX: u64 = 1 << 20;
-
-/// Age in seconds (about a year) that is assumed for a snapshot whose real age is unknown. The age is used to skip all
-/// write sequence numbers that may have been used since the snapshot, so overestimating it is the safe choice.
-const UNKNOWN_TIME_S: i64 = 1 << 25;
-
-/// Converts times and write sequence numbers of a snapshot to those of this process.
+/// Converts the times of a snapshot to those of this process.
 #[derive(Clone, Debug)]
 pub struct TimeShift {
     pub(super) end: Trailer,
@@ -98,22 +91,11 @@ impl TimeShift {
 }
 
 impl Store {
-    /// Prepares an empty store for the items of a snapshot, by advancing the write sequence numbers past any that were
-    /// used before.
-    ///
-    /// `second_us` is the microsecond within the current second. Adding it keeps the sequence numbers above those of a
-    /// process that started and crashed earlier in the same second.
-    pub fn begin_restore(&self, shift: &TimeShift, second_us: u32) {
-        let since_s = match shift.gone_s {
-            ..0 => UNKNOWN_TIME_S,
-            gone_s => gone_s.saturating_add(1).min(1 << 40),
-        };
-        let since = since_s.unsigned_abs() * WRITES_PER_S_MAX;
-        let since = since + u64::from(second_us);
-        let sequence = shift.end.sequence.saturating_add(since);
+    /// Prepares an empty store for the items of a snapshot, which keep their write sequence numbers during the load.
+    pub fn begin_restore(&self, shift: &TimeShift) {
         for slot in &self.slots {
             let mut shard = slot.lock_without_flush(Exempt::Restore);
-            shard.items.advance_sequence_to(sequence);
+            shard.items.advance_sequence_to(shift.end.sequence);
         }
     }
 

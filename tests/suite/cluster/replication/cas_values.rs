@@ -18,8 +18,8 @@ fn next_cas(mut client: Client) -> u64 {
     cas_of(client, "probe")
 }
 
-/// Two random offsets of a new store are this close once in two million runs.
-const DISTANCE_MIN: u64 = 1 << 20;
+/// Two random starts are this close once in five million runs.
+const DISTANCE_MIN: u64 = 100;
 
 #[test]
 fn replicating_nodes_count_from_different_cas_values() {
@@ -31,20 +31,21 @@ fn replicating_nodes_count_from_different_cas_values() {
     ] {
         let [first, second] = clients.map(next_cas);
         assert!(first.abs_diff(second) > DISTANCE_MIN, "{first} {second}");
-        assert!(first.max(second) < 1 << 43, "{first} {second}");
+        assert!(first.max(second) < 1 << 31, "{first} {second}");
     }
     assert_eq!(next_cas(Server::start(&[]).connect()), 1);
 }
 
 #[test]
-fn restored_items_keep_their_cas_values_and_later_ones_are_higher() {
+fn only_a_memory_file_keeps_the_cas_values_and_later_ones_are_higher() {
     larder_test_support::long_running!();
     for persistence in ["--memory-file=FILES.memory", "--snapshot=FILES.snapshot"] {
         let mut cluster = Cluster::start(2, &[RULE, "-m8", persistence]);
         let before = next_cas(cluster.servers[0].connect());
         cluster.stop(0, Signal::TERM);
         cluster.resume_until_ready(0);
-        assert_eq!(cas_of(cluster.servers[0].connect(), "probe"), before);
-        assert!(next_cas(cluster.servers[0].connect()) > before);
+        let after = cas_of(cluster.servers[0].connect(), "probe");
+        assert_eq!(after == before, persistence.contains("memory"), "{after}");
+        assert!((after + 1..1 << 31).contains(&next_cas(cluster.servers[0].connect())));
     }
 }
