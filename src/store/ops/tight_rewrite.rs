@@ -158,7 +158,7 @@ impl Shard {
         };
         self.revoke_source_pins(key);
         let old = self.find_for_put(key, put, now);
-        let PutDecision::Store { stale: false } = self.items.check_condition(put, old) else {
+        let PutDecision::Store = self.items.check_condition(put, old) else {
             return Ok(None);
         };
         let bytes = form.bytes();
