@@ -107,7 +107,6 @@ fn numbers(input: &[u8]) {
     }
     let _ = (
         number::signed(input),
-        number::exptime(input),
         number::store_exptime(input),
         number::fraction(input),
     );

@@ -113,7 +113,7 @@ impl Options {
         value: &[u8],
         now: Now,
     ) -> Result<(), ProtocolError> {
-        let expiry = || match number::exptime(value) {
+        let expiry = || match number::signed(value) {
             Some(exptime) if flag == b'T' && name != CommandName::MetaSet => {
                 Ok(Some(Expiry::from_touch(exptime, now)))
             }

@@ -52,16 +52,15 @@ pub fn signed(token: &[u8]) -> Option<i64> {
     }
 }
 
-/// Parses the expiry of `touch`, `gat`, `flush_all` and meta flags: a signed 32-bit number, as in memcached.
-pub fn exptime(token: &[u8]) -> Option<i64> {
-    signed(token).filter(|&value| i32::try_from(value).is_ok())
-}
-
-/// Expiry of a text storage command. memcached keeps the low 32 bits as a signed number, and
-/// clients rely on it: libmemcached sends -1 as 4294967295.
+/// Expiry of a text storage command. PHP's `memcache` extension sends -1 as 4294967295.
 pub fn store_exptime(token: &[u8]) -> Option<i64> {
-    let [b0, b1, b2, b3, ..] = signed(token)?.to_le_bytes();
-    Some(i64::from(i32::from_le_bytes([b0, b1, b2, b3])))
+    signed(token).map(|value| {
+        if value == i64::from(u32::MAX) {
+            -1
+        } else {
+            value
+        }
+    })
 }
 
 /// A decimal fraction such as `0.8`, without exponent.
@@ -168,24 +167,22 @@ mod tests {
     }
 
     #[test]
-    fn expiry_is_32_bits_and_storage_commands_truncate_it() {
-        let table: &[(&str, Option<i64>, Option<i64>)] = &[
-            ("-1", Some(-1), Some(-1)),
-            ("2147483647", Some(2_147_483_647), Some(2_147_483_647)),
-            ("2147483648", None, Some(-2_147_483_648)),
-            ("-2147483648", Some(-2_147_483_648), Some(-2_147_483_648)),
-            ("-2147483649", None, Some(2_147_483_647)),
-            ("4294967295", None, Some(-1)),
-            ("4294967296", None, Some(0)),
-            ("9223372036854775807", None, Some(-1)),
-            ("9223372036854775808", None, None),
-            ("zz", None, None),
-            ("", None, None),
-            ("-", None, None),
+    fn storage_commands_read_only_one_large_expiry_as_negative() {
+        let table: &[(&str, Option<i64>)] = &[
+            ("-1", Some(-1)),
+            ("2147483648", Some(2_147_483_648)),
+            ("-2147483649", Some(-2_147_483_649)),
+            ("4294967294", Some(4_294_967_294)),
+            ("4294967295", Some(-1)),
+            ("4294967296", Some(4_294_967_296)),
+            ("9223372036854775807", Some(i64::MAX)),
+            ("9223372036854775808", None),
+            ("zz", None),
+            ("", None),
+            ("-", None),
         ];
-        for (token, others, stores) in table {
-            assert_eq!(exptime(token.as_bytes()), *others, "{token}");
-            assert_eq!(store_exptime(token.as_bytes()), *stores, "{token}");
+        for (token, value) in table {
+            assert_eq!(store_exptime(token.as_bytes()), *value, "{token}");
         }
     }
 

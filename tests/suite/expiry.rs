@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use larder::time::unix_us;
+use rustix::process::Signal;
 
-use crate::support::Server;
 use crate::support::process::wait_until;
+use crate::support::{Server, path_text};
 
 fn unix_s() -> u64 {
     unix_us() / 1_000_000
@@ -80,6 +81,31 @@ fn a_flush_after_a_second_is_neither_early_nor_late() {
         assert!(wait_until(|| answered.elapsed() >= DELAY * 2));
         if flush == "flush_all 1" {
             client.ask("mg k\r\n", "HD\r\n");
+        }
+    }
+}
+
+#[test]
+fn a_date_after_2038_survives_a_restart_with_a_grace_period() {
+    let dates = [1 << 31, 5_000_000_000, i64::MAX];
+    for option in ["--snapshot", "--memory-file"] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("items");
+        let flags = ["-m8", "--grace", "k=60", option, path_text(&file)];
+        let mut server = Server::start(&flags);
+        for date in dates {
+            let request = format!("set k{date} 0 {date} 1\r\nv\r\n");
+            server.connect().ask(request, "STORED\r\n");
+        }
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success(), "{}", server.log());
+        let server = Server::start(&flags);
+        let mut client = server.connect();
+        let listing = client.list("lru_crawler metadump all").join("\n");
+        for date in dates {
+            client.ask(format!("mg k{date} v\r\n"), "VA 1\r\nv\r\n");
+            let is_listed = listing.contains(&format!("key=k{date} exp={date} "));
+            assert!(is_listed || date == i64::MAX, "{listing}");
         }
     }
 }

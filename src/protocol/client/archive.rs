@@ -78,7 +78,7 @@ impl Record {
     }
 }
 
-/// Latest expiry that a meta request can express, in Unix time. The binary protocol allows later ones.
+/// Latest expiry in an archive, in Unix time. memcached before 1.6.47 refuses a later one, or drops the item.
 const EXPIRES_MAX: u64 = i32::MAX as u64;
 
 /// Writes the command line of a record. The caller appends the value and CRLF. `more` holds additional flags, each
