@@ -129,10 +129,9 @@ fn clients_without_login_are_closed_after_a_timeout() {
         let log_in = |client: &mut Client| client.ask("set _ 0 0 7\r\nfoo bar\r\n", "STORED\r\n");
         let mut served = connect();
         log_in(&mut served);
-        // A failed SASL login logs the client out.
+        // A further SASL login logs the client out, even if it is never finished.
         let mut logged_out = connect();
-        for (password, status) in [("bar", 0), ("baz", 0x20)] {
-            let value = format!("\0foo\0{password}");
+        for (value, status) in [("\0foo\0bar", 0), ("", 0x21)] {
             logged_out.send(Packet::new(0x21, "PLAIN").value(value).bytes(7));
             let head = logged_out.take(24);
             assert_eq!(head[6..8], [0, status]);
@@ -154,9 +153,9 @@ fn clients_without_login_are_closed_after_a_timeout() {
         log_in(&mut connect());
         let timeouts = served.find_stat("stats larder", "login_timeouts");
         assert_eq!(timeouts.as_deref(), Some("7"));
-        // The client that sent nothing, and the one whose password was refused, have lost no request.
-        served.await_failures("unused", 2);
-        served.await_failures("login_timeout", 5);
+        // The client that sent nothing has lost no request.
+        served.await_failures("unused", 1);
+        served.await_failures("login_timeout", 6);
     }
 }
 

@@ -35,13 +35,15 @@ fn plain(client: &mut Client, user: &str, password: &str) -> u16 {
 }
 
 fn is_served(client: &mut Client) -> bool {
-    match ask(client, &Packet::new(GET, "sentinel")).0 {
-        1 => true,
-        0x20 => {
+    // A failed login has closed the connection already.
+    client.try_send(Packet::new(GET, "sentinel").bytes(7));
+    match Reply::take(client).map(|reply| reply.status) {
+        Some(1) => true,
+        None | Some(0x20) => {
             client.expect_close();
             false
         }
-        other => panic!("{other:#x}"),
+        other => panic!("{other:x?}"),
     }
 }
 

@@ -28,12 +28,10 @@ impl HashRequest {
     ///
     /// 1. The client has not closed its side of the connection.
     /// 2. Few requests from the client's address are pending (`waiting`).
-    /// 3. The connection has had no failed attempt.
-    /// 4. The connection is the newest, because clients that have waited long tend to give up and reconnect.
+    /// 3. The connection is the newest, because clients that have waited long tend to give up and reconnect.
     fn rank(&self, waiting: usize) -> impl Ord + use<> {
         let ended = self.info.ended.load(Ordering::Relaxed);
-        let failed = self.job.upgrade().is_some_and(|job| job.has_failed());
-        (ended, waiting, failed, Reverse(self.info.id))
+        (ended, waiting, Reverse(self.info.id))
     }
 
     /// The client's address. For IPv6 this is its /64 network, because a client can use any address in it.

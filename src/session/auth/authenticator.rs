@@ -190,23 +190,16 @@ impl Authenticator {
 pub struct HashJob {
     task: parking_lot::Mutex<Option<HashTask>>,
     pub(crate) result: OnceLock<Option<LoginSuccess>>,
-    failed: bool,
     waker: Waker,
 }
 
 impl HashJob {
-    pub(crate) fn new(task: HashTask, failed: bool, waker: Waker) -> Arc<Self> {
+    pub(crate) fn new(task: HashTask, waker: Waker) -> Arc<Self> {
         Arc::new(Self {
             task: parking_lot::Mutex::new(Some(task)),
             result: OnceLock::new(),
-            failed,
             waker,
         })
-    }
-
-    /// True if an earlier attempt on this connection failed. The hashing thread gives such jobs lower priority.
-    pub const fn has_failed(&self) -> bool {
-        self.failed
     }
 
     /// Computes the hash and wakes the client. This can take seconds, so it must never run on a worker.

@@ -147,9 +147,6 @@ impl AuthState {
 pub(crate) struct Unauthenticated {
     /// Total size of the replies sent before authentication. Limited by `LOGIN_REPLIES_SIZE_MAX`.
     pub(crate) replied_size: usize,
-    pub(crate) failures: u8,
-    /// After a failed attempt, no input is read until this uptime.
-    pub(crate) paused_until_s: Option<u32>,
     pub(crate) pending: Option<PendingHash>,
     pub(crate) exchange: Option<Exchange>,
     /// The user name of the last attempt, if that user exists.

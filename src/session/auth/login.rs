@@ -10,7 +10,7 @@ use super::login_reply::answer_login;
 use super::open_listener::{self, FrontRequest, OpenClient};
 use super::sasl;
 use crate::auth::{Identity, LoginResult, LoginSuccess, Users};
-use crate::limits::{LOGIN_FAILURES_MAX, LOGIN_REPLIES_SIZE_MAX, LOGIN_REQUEST_SIZE_MAX};
+use crate::limits::{LOGIN_REPLIES_SIZE_MAX, LOGIN_REQUEST_SIZE_MAX};
 use crate::protocol::ProtocolError;
 use crate::protocol::ReplyFormat;
 use crate::protocol::binary::{MAGIC_REQUEST, Status};
@@ -47,7 +47,6 @@ impl Session {
         let before = ctx.out.len();
         let step = self.receive_login(ctx, &mut client, input);
         client.replied_size += ctx.out.len() - before;
-        self.login_failures = client.failures;
         if let Some(identity) = client.identity.take() {
             return Some(self.log_in(ctx, &identity, step));
         }
@@ -169,10 +168,7 @@ impl Session {
         if self.auth.user().is_some() {
             self.count_user_change();
         }
-        self.auth = AuthState::Unauthenticated(Box::new(Unauthenticated {
-            failures: self.login_failures,
-            ..Unauthenticated::default()
-        }));
+        self.auth = AuthState::Unauthenticated(Box::default());
     }
 
     /// Applies a reloaded users file. The connection must be closed if the user's credentials are no longer valid, or
@@ -211,14 +207,6 @@ impl Session {
     ) -> SessionStep {
         if let Some(pending) = client.pending.take() {
             return resume(ctx, client, pending);
-        }
-        if let Some(until_s) = client.paused_until_s
-            && ctx.now().uptime_s < until_s
-        {
-            return SessionStep::wait(0, WaitLimit::until(until_s));
-        }
-        if client.failures >= LOGIN_FAILURES_MAX {
-            return SessionStep::leave(0, Next::Close);
         }
         let Some(first) = input.first() else {
             return SessionStep::read(0, 1);

@@ -1,10 +1,9 @@
 //! Answers an authentication attempt in either protocol. Depending on the result, the client gets an identity, is
-//! paused, or waits for a password hash.
+//! disconnected, or waits for a password hash.
 
 use super::authenticator::HashJob;
 use super::identity::{PendingHash, Unauthenticated};
 use crate::auth::LoginResult;
-use crate::limits::LOGIN_FAILURE_PAUSE_S;
 use crate::protocol::binary::{AUTHENTICATED, Status, reply};
 use crate::protocol::{ProtocolError, ReplyFormat};
 use crate::session::request_context::RequestContext;
@@ -39,7 +38,6 @@ pub(super) fn answer_login(
             client.identity = Some(identity);
             SessionStep::served(consumed)
         }
-        // The pause after a failure slows down password guessing.
         LoginResult::Refused => {
             ctx.counters().auth_cmds.add(1);
             ctx.counters().auth_errors.add(1);
@@ -48,14 +46,10 @@ pub(super) fn answer_login(
             ctx.counters().failures.name_user(client.tried.clone());
             failed.add(address, client.tried.take());
             ctx.fail_command(format, ProtocolError::LoginFailed, Status::Refused);
-            client.exchange = None;
-            client.failures += 1;
-            let until_s = ctx.now().uptime_s + LOGIN_FAILURE_PAUSE_S;
-            client.paused_until_s = Some(until_s);
-            SessionStep::wait(consumed, WaitLimit::until(until_s))
+            SessionStep::leave(consumed, Next::Close)
         }
         LoginResult::Slow(task) => {
-            let job = HashJob::new(task, client.failures > 0, ctx.context.waker());
+            let job = HashJob::new(task, ctx.context.waker());
             ctx.shared().server.log_in(ctx.fd, &job);
             client.pending = Some(PendingHash {
                 job,

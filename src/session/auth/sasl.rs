@@ -3,8 +3,9 @@
 //! An unauthenticated client can list the mechanisms, ask for the version, and authenticate. Any other request gets an
 //! error and the connection is closed, as in memcached.
 //!
-//! After a failed attempt, the connection remains open but is unauthenticated, even if an earlier attempt had
-//! succeeded. With PLAIN, the client sends `[AUTHZID] NUL NAME NUL PASSWORD`, and the authorization identity must be
+//! A failed attempt closes the connection too, even if an earlier attempt had succeeded.
+//!
+//! With PLAIN, the client sends `[AUTHZID] NUL NAME NUL PASSWORD`, and the authorization identity must be
 //! empty or equal to the name. With SCRAM, the server's final message has status `0x21` as in Cyrus SASL, and the
 //! client acknowledges it with an empty step.
 
@@ -113,7 +114,6 @@ fn message(
         return SessionStep::served(HEADER_SIZE);
     }
     if size > LOGIN_REQUEST_SIZE_MAX {
-        client.skip = u64::from(header.body_size());
         let refused = SaslOutcome::Verdict(LoginResult::Refused);
         return answer(ctx, client, refused, HEADER_SIZE, header.reply_header);
     }

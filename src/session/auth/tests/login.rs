@@ -133,23 +133,14 @@ fn a_login_can_arrive_byte_by_byte() {
 }
 
 #[test]
-fn the_third_failed_login_closes_and_each_is_followed_by_a_pause() {
+fn a_failed_login_closes_the_connection_before_the_next_attempt() {
     let server = server(USERS);
     let mut client = server.client(1);
-    let wrong = b"set a 0 0 7\r\nfoo bab\r\n";
-    for attempt in 1..=3 {
-        assert_eq!(
-            client.send(wrong),
-            b"CLIENT_ERROR authentication failure\r\n"
-        );
-        assert!(!client.is_closed());
-        assert_eq!(client.send(b""), b"", "input is ignored during the pause");
-        server.advance(1);
-        client.send(b"");
-        assert_eq!(client.is_closed(), attempt == 3);
-    }
+    let replies = client.send(b"set a 0 0 7\r\nfoo bab\r\nset a 0 0 7\r\nfoo bar\r\n");
+    assert_eq!(replies, b"CLIENT_ERROR authentication failure\r\n");
+    assert!(client.is_closed());
     let totals = server.shared.registry.worker(0);
-    assert_eq!((totals.auth_cmds.get(), totals.auth_errors.get()), (3, 3));
+    assert_eq!((totals.auth_cmds.get(), totals.auth_errors.get()), (1, 1));
 }
 
 #[test]
@@ -203,7 +194,7 @@ fn a_hashed_password_works() {
     let mut client = server.client(1);
     let wrong = client.send(b"set a 0 0 10\r\nanna wrong\r\n");
     assert_eq!(wrong, b"CLIENT_ERROR authentication failure\r\n");
-    server.advance(1);
+    let mut client = server.client(2);
     let right = client.send(b"set a 0 0 11\r\nanna secret\r\nmn\r\n");
     assert_eq!(right, b"STORED\r\nMN\r\n");
 }

@@ -2,7 +2,6 @@
 
 use crate::auth::users_file::{self, Notation};
 use crate::config::Config;
-use crate::session::Next;
 use crate::session::testing::{self, TestClient, TestServer, header};
 
 const GET: u8 = 0x00;
@@ -212,12 +211,6 @@ fn a_step_without_an_exchange_fails() {
     let mut client = server.client(1);
     assert_eq!(replies(&client.send(&step)), [FAILED]);
     assert!(!is_logged_in(&server, &mut client));
-    // A SASL step is also refused after a failed login.
-    let mut client = server.client(2);
-    ask(&mut client, &plain(b"\0foo\0baz"));
-    server.advance(2);
-    assert_eq!(replies(&client.send(&step)), [FAILED]);
-    assert!(!is_logged_in(&server, &mut client));
     // A SASL step is also refused after a successful login.
     let mut client = server.client(3);
     ask(&mut client, &plain(FOO));
@@ -236,13 +229,6 @@ fn a_step_without_an_exchange_fails() {
 #[test]
 fn each_login_attempt_ends_the_previous_login() {
     let server = server();
-    // Two failures, then a request.
-    let mut client = server.client(1);
-    for _ in 0..2 {
-        assert_eq!(replies(&client.send(&plain(b"\0foo\0baz"))), [FAILED]);
-        server.advance(1);
-    }
-    assert!(!is_logged_in(&server, &mut client));
     // A success, then a failure or an unfinished login.
     let unfinished: [&[u8]; 4] = [
         &plain(b"\0foo\0baz"),
@@ -275,21 +261,13 @@ fn each_login_attempt_ends_the_previous_login() {
 }
 
 #[test]
-fn the_third_failure_closes_even_after_successful_logins() {
+fn a_failure_closes_even_after_a_successful_login() {
     let server = server();
     let mut client = server.client(1);
-    for attempt in 1..=3 {
-        assert_eq!(replies(&client.send(&plain(b"\0foo\0baz"))), [FAILED]);
-        assert!(matches!(client.last, Some(Next::Wait(_))));
-        assert_eq!(client.send(b""), b"", "input is ignored during the pause");
-        server.advance(1);
-        client.send(b"");
-        assert_eq!(client.is_closed(), attempt == 3);
-        if attempt < 3 {
-            assert_eq!(replies(&client.send(&plain(FOO))), [AUTHENTICATED]);
-        }
-    }
-    assert_eq!(counted(&server), (5, 3));
+    assert_eq!(replies(&client.send(&plain(FOO))), [AUTHENTICATED]);
+    assert_eq!(replies(&client.send(&plain(b"\0foo\0baz"))), [FAILED]);
+    assert!(client.is_closed());
+    assert_eq!(counted(&server), (2, 1));
 }
 
 #[test]
@@ -323,13 +301,8 @@ fn a_large_message_fails_without_being_buffered() {
     let mut client = server.client(1);
     // The reply is sent before the body arrives, and the body is skipped.
     assert_eq!(replies(&client.send(&header(AUTH, 0, 5, 70_005))), [FAILED]);
-    server.advance(1);
-    let body = vec![b'P'; 70_005];
-    assert_eq!(client.send(&body[..1000]), b"");
-    assert_eq!(client.last, Some(Next::Read { at_least: 1 }));
-    assert_eq!(client.send(&body[1000..]), b"");
-    assert_eq!(replies(&client.send(&plain(FOO))), [AUTHENTICATED]);
-    assert_eq!(counted(&server), (2, 1));
+    assert!(client.is_closed());
+    assert_eq!(counted(&server), (1, 1));
 }
 
 #[test]
@@ -411,7 +384,7 @@ fn plain_works_with_a_hashed_password() {
     let server = server_of(&line, false);
     let mut client = server.client(1);
     assert_eq!(replies(&client.send(&plain(b"\0anna\0wrong"))), [FAILED]);
-    server.advance(1);
+    let mut client = server.client(2);
     let answer = client.send(&plain(b"\0anna\0secret"));
     assert_eq!(replies(&answer), [AUTHENTICATED]);
     assert!(is_logged_in(&server, &mut client));
