@@ -11,7 +11,9 @@
 //! ignore those that they do not use. Replies return flags in the order of the request.
 
 use crate::limits::{META_TOKEN_COUNT_MAX, OPAQUE_SIZE_MAX};
-use crate::store::{Arithmetic, Delete, Fetch, FlashValue, GraceRole, Hit, ItemInfo, Put, PutMode};
+use crate::store::{
+    Arithmetic, Delete, Fetch, FlashValue, GraceRole, HashedKey, Hit, ItemInfo, Put, PutMode,
+};
 use crate::time::{Expiry, Now};
 
 use super::error::ProtocolError;
@@ -314,7 +316,7 @@ pub(super) fn decode<'a>(
 pub(super) fn push_hit(
     out: &mut Vec<u8>,
     flags: &[u8],
-    key: &[u8],
+    key: &HashedKey<'_>,
     with_value: bool,
     hit: &Hit<'_>,
     now: Now,
@@ -330,7 +332,13 @@ pub(super) fn push_hit(
         b't' => Some(ReplyField::Ttl(hit.expiry_before().ttl_s(now))),
         _ => None,
     };
-    push_flags(out, flags, key, hit.binary_key(), fields);
+    push_flags(
+        out,
+        flags,
+        key.bytes,
+        key.binary || hit.binary_key(),
+        fields,
+    );
     // Clients rely on the order `Z`, `X`, `W`.
     if hit.token_sent() && !hit.won() {
         out.extend_from_slice(b" Z");

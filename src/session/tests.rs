@@ -344,7 +344,7 @@ fn datagrams_are_answered_with_a_message_for_each_request() {
         [
             &b"VALUE a 0 1\r\n1\r\n"[..],
             b"VALUE b 0 1\r\n2\r\nEND\r\n",
-            b"VERSION 1.6.46\r\n",
+            b"VERSION 1.6.47\r\n",
         ]
     );
     assert_eq!(

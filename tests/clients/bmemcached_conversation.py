@@ -81,7 +81,7 @@ def main():
     for conversation in (one, swap, numbers, many, large):
         conversation(client)
     stats = client.stats()[SERVER]
-    assert int(stats["curr_items"]) >= 1 and stats["version"] == b"1.6.46", stats
+    assert int(stats["curr_items"]) >= 1 and stats["version"] == b"1.6.47", stats
     assert client.stats("settings")[SERVER]["maxbytes"] == b"%d" % (64 << 20)
     assert client.flush_all()
     assert client.get("k") is None

@@ -77,7 +77,7 @@ async def converse():
     )
     for conversation in (one, swap, numbers, many, large):
         await conversation(client)
-    assert await client.version(NODE) == "1.6.46"
+    assert await client.version(NODE) == "1.6.47"
     await client.flush_all(NODE)
     assert await client.get(b"n") is None
     await client.close()

@@ -112,7 +112,7 @@ def raw(client):
     assert client.raw_command("mg none v") == b"EN"
     assert client.raw_command("ms meta 3 T90\r\nabc") == b"HD"
     assert client.raw_command("mg meta t s") == b"HD t90 s3"
-    assert client.version() == b"1.6.46"
+    assert client.version() == b"1.6.47"
     stats = client.stats()
     assert stats[b"curr_items"] >= 1 and stats[b"threads"] >= 1
     assert client.stats("settings")[b"maxbytes"] == 64 << 20

@@ -272,7 +272,7 @@ fn all_metrics_of_memcached_exporter_are_served_with_their_types() {
     }
     for (series, value) in [
         ("memcached_up", 1),
-        ("memcached_version{version=\"1.6.46\"}", 1),
+        ("memcached_version{version=\"1.6.47\"}", 1),
         ("memcached_current_items", 2),
         ("memcached_current_connections", 1),
         ("memcached_max_connections", 500),
@@ -422,7 +422,7 @@ fn the_api_agrees_with_stats() {
     ] {
         assert_eq!(stats["stats"][name], client.stat(name), "{name}");
     }
-    assert_eq!(stats["stats"]["version"], "1.6.46");
+    assert_eq!(stats["stats"]["version"], "1.6.47");
     assert_eq!(stats["phase"], "ready");
     assert!(stats["larder"]["page_size"].is_u64());
     let workers = stats["workers"].as_array().expect("a list");

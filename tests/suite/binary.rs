@@ -49,7 +49,7 @@ fn conversation() -> Vec<Turn> {
     let count = Packet::count;
     const NO_ITEM: u32 = u32::MAX;
     vec![
-        (get(0x0b, ""), done("1.6.46")),
+        (get(0x0b, ""), done("1.6.47")),
         (get(NOOP, ""), done("")),
         // Misses.
         (get(0x00, "k"), error(1)),

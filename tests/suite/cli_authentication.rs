@@ -73,7 +73,7 @@ fn scram_is_used_instead_of_the_password_where_possible() {
         let (address, received) = forward(server.address());
         let output = larder(&address, &packets, b"");
         assert!(output.status.success(), "{output:?}");
-        assert_eq!(output.stdout, b"1.6.46\n");
+        assert_eq!(output.stdout, b"1.6.47\n");
         assert!(contains(&received, b"ann"));
         assert_eq!(contains(&received, b"secret"), sent);
     }
@@ -189,7 +189,7 @@ fn a_cleartext_password_needs_allow_cleartext() {
         path_text(password.path()),
     ];
     let version = |more: &[&str]| network.larder(&[&login[..], more, &["version"]].concat());
-    let ok = (Some(0), "1.6.46\n".to_owned());
+    let ok = (Some(0), "1.6.47\n".to_owned());
     for (users, scram) in [
         (hashed("ann", "scram-sha-256"), true),
         (hashed("ann", "argon2id"), false),

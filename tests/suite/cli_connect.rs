@@ -73,7 +73,7 @@ fn a_login_works_over_the_binary_protocol() {
     let login = ["--user", "ann", "--password-file", &right];
     for more in [&[][..], &["--binary"]] {
         let with = |words: &[&str]| larder_ok(&address, &[&login[..], more, words].concat());
-        assert_eq!(with(&["version"]), "1.6.46\n");
+        assert_eq!(with(&["version"]), "1.6.47\n");
         with(&["set", "k", "hello", "--flags", "7"]);
         assert_eq!(with(&["get", "k"]), "hello");
         assert_eq!(with(&["gat", "k", "100"]), "hello");
@@ -143,7 +143,7 @@ fn the_password_is_read_from_the_terminal() {
     let mut terminal = Terminal::run(&line, &[("LARDER_SERVER", &address)]);
     terminal.expect("Password of ann:");
     terminal.press("secret\n");
-    terminal.expect("1.6.46");
+    terminal.expect("1.6.47");
     assert_eq!(terminal.wait(), Some(0));
 }
 
@@ -379,14 +379,14 @@ fn several_servers_are_queried_in_order() {
     let [one, two] = [0, 1].map(|index: usize| servers[index].address().to_string());
     let both = format!("{one},{two}");
     let text = larder_ok(&both, &["version"]);
-    assert_eq!(text, format!("{one}\n1.6.46\n\n{two}\n1.6.46\n"));
+    assert_eq!(text, format!("{one}\n1.6.47\n\n{two}\n1.6.47\n"));
     let text = larder_ok("", &["version", "--json", "-s", &one, "--server", &two]);
     let lines: Vec<serde_json::Value> = text
         .lines()
         .map(|line| serde_json::from_str(line).expect("JSON"))
         .collect();
     assert_eq!(lines[0]["server"], one);
-    assert_eq!(lines[1]["answer"]["version"], "1.6.46");
+    assert_eq!(lines[1]["answer"]["version"], "1.6.47");
     larder_fails(&both, &["get", "k"], 2, "--placement");
     larder_fails(&both, &["monitor"], 2, "are 2; select one with --server");
     // A key is stored on the server that the client library would choose.
@@ -413,7 +413,7 @@ fn several_servers_are_queried_in_order() {
     let gone = format!("127.0.0.1:1,{two}");
     let output = larder(&gone, &["version"], b"");
     assert_eq!(output.status.code(), Some(3));
-    assert!(String::from_utf8_lossy(&output.stdout).contains("1.6.46"));
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1.6.47"));
     assert!(String::from_utf8_lossy(&output.stderr).contains("127.0.0.1:1"));
 }
 

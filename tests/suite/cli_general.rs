@@ -151,7 +151,7 @@ fn stats_are_printed_as_lines_or_json() {
     let settings: serde_json::Value = serde_json::from_str(&settings).expect("JSON");
     assert_eq!(settings["maxbytes"], 100 << 20);
     assert_eq!(settings["evictions"], "on");
-    assert_eq!(larder_ok(&address, &["version"]), "1.6.46\n");
+    assert_eq!(larder_ok(&address, &["version"]), "1.6.47\n");
     larder_fails(&address, &["stats", "nonsense"], 6, "not supported");
 }
 
@@ -159,17 +159,17 @@ fn stats_are_printed_as_lines_or_json() {
 fn a_unix_socket_is_accepted_as_server() {
     let server = Server::start_bare(&["-s", "FOLDER/socket"]);
     let path = server.socket().to_string_lossy().into_owned();
-    assert_eq!(larder_ok("", &["--server", &path, "version"]), "1.6.46\n");
-    assert_eq!(larder_ok("", &["version", "--server", &path]), "1.6.46\n");
+    assert_eq!(larder_ok("", &["--server", &path, "version"]), "1.6.47\n");
+    assert_eq!(larder_ok("", &["version", "--server", &path]), "1.6.47\n");
     // The option has priority over the environment, before or after the command.
     let other = "/nonexistent/socket";
     assert_eq!(
         larder_ok(other, &["--server", &path, "version"]),
-        "1.6.46\n"
+        "1.6.47\n"
     );
     assert_eq!(
         larder_ok(other, &["version", "--server", &path]),
-        "1.6.46\n"
+        "1.6.47\n"
     );
     larder_fails(other, &["version"], 3, "/nonexistent/socket");
 }

@@ -336,7 +336,7 @@ fn without_descriptors_clients_get_an_error_and_are_served_later() {
     for client in &mut clients {
         let _ = client.try_send("version\r\n");
         match client.line().as_str() {
-            "VERSION 1.6.46" => served += 1,
+            "VERSION 1.6.47" => served += 1,
             // A reset can discard the error message.
             "ERROR Too many open connections" => refused += 1,
             "" if client.ended() => refused += 1,
@@ -350,7 +350,7 @@ fn without_descriptors_clients_get_an_error_and_are_served_later() {
     drop(clients);
     assert!(wait_until(|| {
         let mut client = Client::unix(&path);
-        client.try_send("version\r\n") && client.line() == "VERSION 1.6.46"
+        client.try_send("version\r\n") && client.line() == "VERSION 1.6.47"
     }));
 }
 

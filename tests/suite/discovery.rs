@@ -153,7 +153,7 @@ fn without_settings_the_server_lists_its_loopback_address() {
     ));
     // The listed address is reachable.
     let mut found = server.connect();
-    assert_eq!(found.command("version"), "VERSION 1.6.46");
+    assert_eq!(found.command("version"), "VERSION 1.6.47");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn on_all_interfaces_the_server_lists_a_reachable_address() {
     assert_eq!(host, ip);
     let address = format!("{ip}:{port}").parse().expect("an address");
     let mut found = Client::tcp(address);
-    assert_eq!(found.command("version"), "VERSION 1.6.46");
+    assert_eq!(found.command("version"), "VERSION 1.6.47");
 }
 
 #[test]

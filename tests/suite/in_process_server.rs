@@ -12,7 +12,7 @@ use larder::time::unix_us;
 use crate::support::Client;
 use crate::support::process::{test_timeout, wait_until};
 
-const VERSION: &str = "VERSION 1.6.46\r\n";
+const VERSION: &str = "VERSION 1.6.47\r\n";
 
 fn workers(workers: usize) -> StoreConfig {
     StoreConfig {

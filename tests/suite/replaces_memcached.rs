@@ -85,9 +85,9 @@ fn under_the_name_of_memcached_each_pair_of_options_opens_the_same_listeners() {
 fn scripts_find_the_version_of_memcached() {
     let folder = tempfile::tempdir().expect("a folder");
     use_program(Some(renamed(&folder)));
-    assert_eq!(run(&["-V"], &[]).stdout, "memcached 1.6.46\n");
+    assert_eq!(run(&["-V"], &[]).stdout, "memcached 1.6.47\n");
     let help = run(&["-h"], &[]).stdout;
-    assert!(help.starts_with("memcached 1.6.46\n"), "{help}");
+    assert!(help.starts_with("memcached 1.6.47\n"), "{help}");
     assert!(help.contains("--memory-limit"), "{help}");
     use_program(None);
     assert!(run(&["-V"], &[]).stdout.starts_with("larder "));

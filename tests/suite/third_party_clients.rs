@@ -158,6 +158,6 @@ fn the_memcache_crate_works() {
     client.flush().expect("flush");
     assert_eq!(client.get::<String>("number").expect("get"), None);
     let versions = client.version().expect("version");
-    assert_eq!(versions[0].1, "1.6.46");
+    assert_eq!(versions[0].1, "1.6.47");
     assert_eq!(client.stats().expect("stats").len(), 1);
 }

@@ -155,7 +155,7 @@ fn a_batch_that_runs_ahead_blocks_nobody_while_the_pool_is_full() {
     };
     client.ask("get 1 2 0\r\n", replies("1 2 0"));
     for (batch, count, keys) in &mut batches {
-        batch.expect("VERSION 1.6.46\r\n".repeat(*count));
+        batch.expect("VERSION 1.6.47\r\n".repeat(*count));
         batch.expect(replies(keys) + &"STORED\r\n".repeat(8000));
     }
 }

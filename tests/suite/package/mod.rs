@@ -897,7 +897,7 @@ fn the_image_accepts_options_or_a_command() {
     let links = tempfile::tempdir().expect("a directory");
     let path = image_path(links.path());
     for (arguments, answer) in [
-        (&["-V"][..], "memcached 1.6.46 compatible"),
+        (&["-V"][..], "memcached 1.6.47 compatible"),
         (&["larder", "--version"], "larder "),
         (&["echo", "something"], "something\n"),
     ] {

@@ -88,7 +88,7 @@ fn only_mechanisms_and_version_are_served_before_login() {
             }
             VERSION => {
                 let answer = ask(&mut client, &packet(VERSION, b"", b""));
-                assert_eq!(answer, (0, b"1.6.46".to_vec()));
+                assert_eq!(answer, (0, b"1.6.47".to_vec()));
             }
             AUTH | STEP => {}
             _ => {
