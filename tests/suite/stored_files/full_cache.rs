@@ -15,7 +15,7 @@ struct Archive {
     large_value: fn(usize) -> String,
 }
 
-const ARCHIVES: [Archive; 9] = [
+const ARCHIVES: [Archive; 10] = [
     Archive {
         name: "full-compressed-0.5.0.tar.gz",
         small_count: 3500,
@@ -68,6 +68,12 @@ const ARCHIVES: [Archive; 9] = [
         name: "full-compressed-0.13.0.tar.gz",
         small_count: 500,
         large_count: 138,
+        large_value: table_row,
+    },
+    Archive {
+        name: "full-compressed-0.14.0.tar.gz",
+        small_count: 500,
+        large_count: 137,
         large_value: table_row,
     },
 ];

@@ -34,6 +34,7 @@ fn memory_files_of_all_versions_open_whole_and_stay_whole() {
         "0.11.0",
         "0.12.0",
         "0.13.0",
+        "0.14.0",
         "006-small",
     ] {
         let folder = unpacked(&format!("memory-{version}.tar.gz"));
@@ -83,7 +84,7 @@ fn memory_of_all_versions_in_the_fd_store_opens_whole() {
     needs!("python3");
     for version in [
         "0.1.0", "0.2.0", "002", "0.4.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0",
-        "0.13.0",
+        "0.13.0", "0.14.0",
     ] {
         let folder = unpacked(&format!("kept-memory-{version}.tar.gz"));
         let mut file = File::options();

@@ -11,6 +11,7 @@
 //! of 0.8.0 to 0.13.0, and for `snapshot-004`. `memory-005` has the format of 0.9.0 to 0.13.0, but is from before those
 //! releases.
 //! `memory-006` has the format that 0.13.0 wrote only for several arenas, and `memory-006-small` has one arena.
+//! The memory files of 0.14.0 have CAS values above 32 bits, as under its packaged unit.
 
 mod dump;
 mod flash;

@@ -20,7 +20,7 @@ const PRIMARY: Node = ("primary", FIRST.1);
 const STANDBY: Node = ("standby", SECOND.1);
 
 /// The releases, and the files in their archives.
-const RECORDINGS: [(&str, Persistence); 15] = [
+const RECORDINGS: [(&str, Persistence); 17] = [
     ("0.6.0", MEMORY_FILE),
     ("0.7.0", MEMORY_FILE),
     ("0.7.0", SNAPSHOT),
@@ -36,6 +36,8 @@ const RECORDINGS: [(&str, Persistence); 15] = [
     ("0.12.0", SNAPSHOT),
     ("0.13.0", MEMORY_FILE),
     ("0.13.0", SNAPSHOT),
+    ("0.14.0", MEMORY_FILE),
+    ("0.14.0", SNAPSHOT),
 ];
 
 fn start(directory: &Path, (name, ip): Node, (option, extension): Persistence) -> Server {

@@ -97,6 +97,7 @@ fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
     continue_from("replication-0.11.0.tar.gz", MEMORY_FILE);
     continue_from("replication-0.12.0.tar.gz", MEMORY_FILE);
     continue_from("replication-0.13.0.tar.gz", MEMORY_FILE);
+    continue_from("replication-0.14.0.tar.gz", MEMORY_FILE);
 }
 
 fn continue_from(archive: &str, persistence: Persistence) {
