@@ -61,7 +61,8 @@ impl Permissions {
         self.write && self.prefixes.is_empty()
     }
 
-    /// Whether the size of this user's compressed values could reveal text that the user may not read.
+    /// Whether the size of compressed values could reveal text that this user may not read. Keeping only the user's own
+    /// values plain would not do, because applications copy text from one value into another.
     pub(super) fn forbids_dictionaries(&self) -> bool {
         !self.prefixes.is_empty() || self.write && !self.read
     }

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::wait_until;
+use crate::support::server::run;
 use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text, text_file};
 
@@ -242,11 +243,19 @@ fn a_reload_raises_the_item_size_limit_and_restarts_keep_all_items() {
 
 #[test]
 fn no_small_value_is_compressed_while_users_are_limited_to_prefixes() {
-    let (all, limited) = (
-        "app:secret\n",
-        "app:secret\nuser app +@all\nguest:word\nuser guest +@read ~guest:*\n",
-    );
-    let users = text_file(limited);
+    assert_acl_stops_compression("+@read ~guest:*");
+}
+
+#[test]
+fn no_small_value_of_any_user_is_compressed_while_one_may_only_write() {
+    assert_acl_stops_compression("+@write");
+}
+
+/// Gives a guest this ACL at startup and by a reload, while another user stores the values.
+fn assert_acl_stops_compression(acl: &str) {
+    let all = "app:secret\n";
+    let limited = format!("{all}user app +@all\nguest:word\nuser guest {acl}\n");
+    let users = text_file(&limited);
     let server = Server::start(&[&MEMORY[..], &["-v", "-Y", path_text(users.path())]].concat());
     let is_off = |times| server.log().matches("are not compressed").count() == times;
     assert!(wait_until(|| is_off(1)));
@@ -273,6 +282,40 @@ fn only_the_option_warns_about_users_with_prefixes() {
     // Settings are applied before the first reply.
     server.connect().command("version");
     assert!(!server.log().contains("compressed"), "{}", server.log());
+}
+
+#[test]
+fn the_configuration_check_reports_an_acl_that_limits_compression() {
+    let check_config = |lines: &str, flags: &[&str]| {
+        let users = text_file(&format!("app:1\nuser app +@all\njob:2\n{lines}\n"));
+        let common = ["--check-config", "-Y", path_text(users.path())];
+        let checked = run(&[&common[..], flags].concat(), &[]);
+        assert_eq!(checked.code, Some(0), "{lines}: {}", checked.stderr);
+        checked
+    };
+    for (lines, who) in [
+        ("user job +@write", "user `job` is"),
+        ("user job +@read ~public:*", "user `job` is"),
+        ("user job +@read\nuser *@unix +@write", "user `*@unix` is"),
+        (
+            "user job +@write\nweb:3\nuser web +@all ~web:*",
+            "2 users, such as `job`, are",
+        ),
+    ] {
+        let checked = check_config(lines, &[]);
+        let warning = format!("not compressed, because {who} limited");
+        assert!(checked.stderr.contains(&warning), "{}", checked.stderr);
+        assert!(checked.stdout.contains("compress"), "{}", checked.stdout);
+    }
+    for (lines, flags) in [
+        ("user job +@read +@write", &[][..]),
+        ("user job +@read", &[]),
+        ("user job +@write", &["-o", "no_compress"]),
+    ] {
+        let checked = check_config(lines, flags);
+        let output = checked.stdout + &checked.stderr;
+        assert!(!output.contains("compress"), "{lines}: {output}");
+    }
 }
 
 #[test]

@@ -49,6 +49,9 @@ pub(super) fn run(
     if let Some(warning) = Authenticator::replication_warning(config) {
         report.caveat("--replication-user", warning);
     }
+    if let Some(warning) = Authenticator::compression_warning(config) {
+        report.caveat("compress", warning);
+    }
     report.require(admin::check(config));
     if config.drop_privileges {
         report.require(seccomp::check().map_err(|error| format!("-o drop_privileges: {error}")));

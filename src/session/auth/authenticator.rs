@@ -12,6 +12,7 @@ use super::failed_login_log::FailedLoginLog;
 use crate::auth::users_file::{self, UsersFormat};
 use crate::auth::{FileError, HashTask, LoginSuccess, Users};
 use crate::config::Config;
+use crate::diagnosis::metrics::sizing::CompressionBlock;
 
 struct UserDatabase {
     path: PathBuf,
@@ -83,6 +84,13 @@ const fn users_format(config: &Config) -> UsersFormat {
     }
 }
 
+/// The users of `config`, for a warning about their ACLs. The caller reports a file that cannot be loaded.
+fn users_to_inspect(config: &Config) -> Option<Users> {
+    // Nobody logs in with this table, so its key is no secret.
+    let loaded = users_file::load(config.users_file()?, users_format(config), [0; 32], None);
+    Some(loaded.ok()?.users)
+}
+
 /// The known users, and the protocols over which they can authenticate.
 #[derive(Default)]
 pub struct Authenticator {
@@ -118,9 +126,7 @@ impl Authenticator {
         let option = config.cluster.replication_option()?;
         let listeners = config.peer_login_listeners();
         let first = listeners.first()?;
-        // Nobody logs in with this table, so its key is no secret. The caller reports a file that cannot be loaded.
-        let loaded = users_file::load(config.users_file()?, users_format(config), [0; 32], None);
-        let users = loaded.ok()?.users;
+        let users = users_to_inspect(config)?;
         let restricting = |listener: &str| {
             users
                 .guest(listener)
@@ -134,6 +140,27 @@ impl Authenticator {
                  `+@all` on this port until all clients have passwords"
             )
         })
+    }
+
+    /// Returns a warning if an ACL in the users file of `config` turns off the compression of small values.
+    pub(crate) fn compression_warning(config: &Config) -> Option<String> {
+        if !config.store.compress {
+            return None;
+        }
+        let users = users_to_inspect(config)?;
+        let summary = users.acl_summary();
+        let block = CompressionBlock {
+            users: summary.prefix_users as u64,
+            user: Some(summary.prefix_user.as_deref()?.to_owned()),
+            items: 0,
+            compressed_items: None,
+        };
+        Some(format!(
+            "{}, so the whole cache may hold only a quarter as many items. If the users may see each other's data, add \
+             +@read to each +@write and remove the prefixes. Otherwise raise -m, or give each application its own \
+             larderd",
+            block.describe()
+        ))
     }
 
     pub fn is_locked(&self) -> bool {
