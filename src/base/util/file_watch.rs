@@ -21,6 +21,9 @@ struct Stamp {
     inode: u64,
     size: u64,
     modified: SystemTime,
+    /// The ctime in seconds and nanoseconds, which no program can set. `cp -p` and `tar -x` from a source with fixed
+    /// times can replace a password and keep all the other fields.
+    changed: (i64, i64),
 }
 
 impl Stamp {
@@ -31,6 +34,7 @@ impl Stamp {
             inode: metadata.ino(),
             size: metadata.len(),
             modified: metadata.modified().ok()?,
+            changed: (metadata.ctime(), metadata.ctime_nsec()),
         })
     }
 }
@@ -157,6 +161,29 @@ mod tests {
         assert_eq!(watch.poll(read), None);
         watch.forget();
         assert_eq!(watch.poll(read), Some(Some("a".to_owned())));
+    }
+
+    #[test]
+    fn new_contents_are_noticed_with_the_same_inode_size_and_modification_time() {
+        for settled in [Settled::ByAge, Settled::SincePreviousPoll] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let deploy = |text| {
+                fs::write(&file, text).unwrap();
+                file.as_file().set_modified(UNIX_EPOCH).unwrap();
+                let metadata = file.as_file().metadata().unwrap();
+                (metadata.ctime(), metadata.ctime_nsec())
+            };
+            let first = deploy("old");
+            let mut watch = FileWatch::new(vec![file.path().to_owned()], settled);
+            watch.read_now(drop);
+            // The clock of a file system advances in steps.
+            while deploy("new") == first {
+                thread::sleep(Duration::from_millis(1));
+            }
+            let mut poll = || watch.poll(|_| fs::read_to_string(&file).unwrap());
+            assert_eq!(poll().or_else(&mut poll).as_deref(), Some("new"));
+            assert_eq!(poll(), None);
+        }
     }
 
     #[test]
