@@ -93,6 +93,8 @@ with_defaults! {
         pub dns_interval_s: u32 = 30,
         pub nodes_min: usize = 1,
         pub state_file: Option<PathBuf>,
+        /// Nobody has asked for `state_file`, so the server must start without being able to write it.
+        pub is_state_file_default: bool,
         /// Join the list only when an administrator adds this node.
         pub standby: bool,
         pub leave: bool,
@@ -153,6 +155,7 @@ impl ClusterConfig {
                 source => format!("cluster-{}", source.name()),
             };
             self.state_file = Some(directory.join(name));
+            self.is_state_file_default = true;
         }
     }
 

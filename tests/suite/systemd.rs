@@ -61,6 +61,93 @@ impl Manager {
     }
 }
 
+const ANY_PORT: [&str; 4] = ["-uroot", "-l127.0.0.1", "-p-1", "-t1"];
+
+#[test]
+fn only_a_state_file_that_was_asked_for_must_be_writable() {
+    let manager = Manager::new();
+    let notify = manager.address();
+    let missing = manager.folder.path().join("missing");
+    let unit = [
+        ("NOTIFY_SOCKET", &*notify),
+        ("STATE_DIRECTORY", path_text(&missing)),
+    ];
+    let server = Server::start_with(&[], &unit);
+    server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+    assert!(server.log().contains("cannot write the state file"));
+    // An upgrade of the package restarts a service only if this check passes.
+    let check = run(&["--check-config"], &unit);
+    assert_eq!(check.code, Some(0), "{}", check.stderr);
+
+    let option = format!("--cluster-state={}/cluster", missing.display());
+    let refused = run(&[&ANY_PORT[..], &[&option]].concat(), &unit);
+    assert_eq!(refused.code, Some(1), "{}", refused.stderr);
+}
+
+#[test]
+fn the_default_state_file_is_written_only_for_a_node_list() {
+    let manager = Manager::new();
+    let notify = manager.address();
+    let state = tempfile::tempdir().expect("a directory");
+    let unit = [
+        ("NOTIFY_SOCKET", &*notify),
+        ("STATE_DIRECTORY", path_text(state.path())),
+    ];
+    let list = "config set cluster 0 11\r\n2\na||11211\n\r\n";
+    for (request, reply, file_count) in [("mn\r\n", "MN\r\n", 0), (list, "STORED\r\n", 1)] {
+        let mut server = Server::start_with(&[], &unit);
+        while !manager.notification().starts_with("READY=1") {}
+        server.connect().ask(request, reply);
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success(), "{}", server.log());
+        let files = fs::read_dir(state.path()).expect("a directory");
+        assert_eq!(files.count(), file_count, "{request}");
+    }
+}
+
+#[test]
+fn a_server_starts_with_its_items_if_its_state_directory_is_full_or_read_only() {
+    let manager = Manager::new();
+    let state = tempfile::tempdir().expect("a directory");
+    let mounting = |options: &str| {
+        let script = format!("mount -t tmpfs -o {options} tmpfs \"$0\" && exec \"$@\"");
+        let mut command = Command::new("unshare");
+        command.args(["-m", "sh", "-c", &script]).arg(state.path());
+        command
+    };
+    let probe = mounting("ro").arg("true").output();
+    if !probe.is_ok_and(|it| it.status.success()) {
+        return skip("this test must be allowed to mount");
+    }
+    let notify = manager.address();
+    let unit = [
+        ("NOTIFY_SOCKET", &*notify),
+        ("STATE_DIRECTORY", path_text(state.path())),
+    ];
+    let snapshot = format!("--snapshot={}/snapshot", manager.folder.path().display());
+    let explicit = format!("--cluster-state={}/nodes", state.path().display());
+    // Like a full XFS, a file system without a free inode refuses even an empty file.
+    for (options, flag, reply) in [
+        ("rw", "-v", "STORED\r\n"),
+        ("ro", "-v", "NOT_STORED\r\n"),
+        ("nr_inodes=1", "-v", "NOT_STORED\r\n"),
+        ("nr_inodes=1", &explicit, "NOT_STORED\r\n"),
+    ] {
+        let mut command = mounting(options);
+        command.arg(larderd());
+        let flags = [&ANY_PORT[..], &[&snapshot, flag]].concat();
+        let mut server = Server::start_through(command, &flags, &unit);
+        while !manager.notification().starts_with("READY=1") {}
+        server.connect().ask("add k 0 0 1\r\nv\r\n", reply);
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success(), "{}", server.log());
+        let log = server.log();
+        let has_warned = log.contains("cannot write the state file");
+        assert_eq!(has_warned, options != "rw", "{log}");
+        assert!(flag == explicit || !log.contains("Z error "), "{log}");
+    }
+}
+
 #[test]
 fn start_reload_and_stop_are_notified() {
     let manager = Manager::new();

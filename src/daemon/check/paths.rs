@@ -49,7 +49,9 @@ pub(super) fn check_before_switch(config: &Config, report: &mut CheckReport) {
         let option = "MEMCACHED_PORT_FILENAME";
         record(option, path, can_replace(path), DaemonUser::Known, report);
     }
-    if let Some(path) = &config.cluster.state_file {
+    if let Some(path) = &config.cluster.state_file
+        && !config.cluster.is_state_file_default
+    {
         let option = "--cluster-state";
         record(option, path, can_create(path), DaemonUser::Known, report);
     }

@@ -101,6 +101,7 @@ fn check_new_outputs(
         flash_files.filter(|file| !running.flash.files.contains(file) && after_switch(&file.path));
     outputs.flash.files = flash_files.cloned().collect();
     outputs.cluster.state_file = if_new(|config| &config.cluster.state_file).filter(before_switch);
+    outputs.cluster.is_state_file_default = new.cluster.is_state_file_default;
     if new.admin != running.admin
         && matches!(&new.admin, AdminListen::Unix(path) if before_switch(path))
     {

@@ -14,13 +14,29 @@ use crate::util::atomic_file::{AtomicFile, STATE_MODE};
 const OPTION: &str = "--cluster-state";
 
 /// Checks that the state file can be written. Must be called before the list is published.
+///
+/// Only a mistake in the option prevents the start. A node can serve without saving, as it does when its disk fails
+/// later, and a rebalance waits until each node has saved its state.
 pub(super) fn check_is_writable(config: &ClusterConfig) -> Result<(), StartError> {
     let Some(path) = &config.state_file else {
         return Ok(());
     };
     // Dropping the temporary file removes it again.
-    let new = AtomicFile::begin(path, STATE_MODE);
-    new.map(drop).map_err(|e| StartError::file(OPTION, path, e))
+    let Err(error) = AtomicFile::begin(path, STATE_MODE) else {
+        return Ok(());
+    };
+    let is_full = matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    );
+    if !config.is_state_file_default && !is_full {
+        return Err(StartError::file(OPTION, path, error));
+    }
+    let file = path.display();
+    log::warn!(
+        "cannot write the state file, which only a node of a cluster needs  file={file} error={error}"
+    );
+    Ok(())
 }
 
 pub(super) struct ServedList {

@@ -13,8 +13,12 @@ impl NodeSource for StoredList {
     fn poll(&mut self, list: &mut ServedList, shared: &Shared) -> Duration {
         let stored = shared.endpoint.view().node_list().cloned();
         if stored.is_some() && stored != list.last {
+            // The next start discards the initial list, so a single server need not touch its disk for a default.
+            let is_initial = stored.as_ref().is_some_and(|it| it.version() == 1);
             list.last = stored;
-            list.save();
+            if !(is_initial && shared.settings.at_startup().cluster.is_state_file_default) {
+                list.save();
+            }
         }
         CHECK_INTERVAL
     }
