@@ -53,17 +53,12 @@ larderd | memcached)
 		${MEMCACHED_MAX_ITEM_SIZE:+-I "$MEMCACHED_MAX_ITEM_SIZE"} \
 		${MEMCACHED_THREADS:+-t "$MEMCACHED_THREADS"} \
 		$MEMCACHED_EXTRA_FLAGS "$@"
-	# The `-l *` of the image's larderd.conf is only a default, which must not contradict -s. A port that the user asks
-	# for still does.
-	case " $* ${LARDER_LISTEN:+-l} ${LARDER_UNIX_SOCKET:+-s}" in
-	*' -l'* | *' --listen'[\ =]* | *' --config'[\ =]*) ;;
-	*' -s'* | *' --unix-socket'*)
-		if [ "$(grep -sE '^\s*(-[lp]|(--)?(listen|port)\b)' "$LARDER_CONFIG")" = '-l *' ]; then
-			# Kubernetes sets LARDER_PORT to a URL for a service named larder.
-			case $LARDER_PORT in '' | *://*) export LARDER_PORT=0 ;; esac
-		fi
-		;;
-	esac
+	# As in memcached, -s closes the ports, whatever -p, -l and -U say. Only larderd can parse the arguments, and under
+	# the name memcached it accepts that combination. The real start reports any error.
+	if (exec -a memcached "$program" --print-config "${@:2}" < /dev/null 2> /dev/null) |
+		grep -qE '^unix-socket .* # (command line|environment [A-Z_]+)$'; then
+		set -- "$@" -p 0 -U 0
+	fi
 	;;
 esac
 exec -a "${argv0:-$1}" "$@"

@@ -909,36 +909,55 @@ fn the_image_accepts_options_or_a_command() {
 }
 
 #[test]
-fn a_socket_replaces_the_default_address_of_the_image() {
+fn a_socket_closes_the_ports_of_the_image_as_in_memcached() {
     let links = tempfile::tempdir().expect("a directory");
     let path = image_path(links.path());
-    for (arguments, answer) in [
-        ("-s /x", "\nport 0 "),
-        ("larderd --unix-socket=/x", "\nport 0 "),
-        ("memcached -s /x -p 5 -l ::1", "\nport 0 "),
-        ("-l /x,*", "\nport 11211 "),
-        ("-s /x -p 5", "`--listen /x,*`"),
-        ("-s /x -l ::1", "`--listen /x,::1`"),
-    ] {
+    let print = |arguments: &str, variables: &[(&str, &str)]| {
         let mut command = Command::new(packaging().join("docker/docker-entrypoint.sh"));
         command.args(arguments.split(' ')).arg("--print-config");
         command.env("LARDER_CONFIG", packaging().join("docker/larderd.conf"));
-        let (_, output) = run(command.env("PATH", &path), "");
-        assert!(output.contains(answer), "{arguments}: {output}");
+        command.env("PATH", &path).envs(variables.iter().copied());
+        run(&mut command, "").1
+    };
+    let has_only_the_socket = |output: &str| {
+        let lines = ["\nunix-socket /x ", "\nport 0 ", "\nudp-port 0 "];
+        lines.iter().all(|line| output.contains(line))
+    };
+    for arguments in [
+        "-s /x",
+        "-vs /x",
+        "-p 5 -U 5 -a 0777 -s /x",
+        "-s/x -l ::1",
+        "larderd --unix-socket=/x",
+        "memcached -s /x -p 5 -l ::1",
+    ] {
+        let output = print(arguments, &[]);
+        assert!(has_only_the_socket(&output), "{arguments}: {output}");
     }
-    let mounted = text_file("-l *\nport 5\n");
-    let mut command = Command::new(packaging().join("docker/docker-entrypoint.sh"));
-    command.args(["-s", "/x", "--print-config"]);
-    command.env("LARDER_CONFIG", mounted.path());
-    let (_, output) = run(command.env("PATH", &path), "");
-    assert!(output.contains("`--listen /x,*`"), "{output}");
+    for variable in [
+        ("LARDER_UNIX_SOCKET", "/x"),
+        ("MEMCACHED_EXTRA_FLAGS", "-s /x"),
+    ] {
+        let output = print("-v", &[variable, ("MEMCACHED_PORT_NUMBER", "5")]);
+        assert!(has_only_the_socket(&output), "{variable:?}: {output}");
+    }
+    for arguments in ["-v", "-l /x,*", "-o slab_automove=0 --snapshot=-s"] {
+        let output = print(arguments, &[]);
+        assert!(output.contains("\nport 11211 "), "{arguments}: {output}");
+    }
+    // larderd's own file has larderd's rule.
+    let mounted = text_file("-l *\nunix-socket /x\n");
+    let output = print("-v", &[("LARDER_CONFIG", path_text(mounted.path()))]);
+    assert!(output.contains("`listen /x,*`"), "{output}");
 }
 
 #[test]
 fn the_chart_refuses_a_socket_that_would_close_the_port() {
     needs!("helm");
-    let error = render(&["extraArgs={-s,/x}"]).expect_err("a refusal");
-    assert!(error.contains("--listen=PATH,*"), "{error}");
+    for arguments in ["extraArgs={-s,/x}", "extraArgs={-vs,/x}"] {
+        let error = render(&[arguments]).expect_err("a refusal");
+        assert!(error.contains("--listen=PATH,*"), "{error}");
+    }
     manifests(&["extraArgs={-S,--slab-growth-factor=1.1}"]);
 }
 

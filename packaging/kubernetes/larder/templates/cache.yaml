@@ -6,7 +6,7 @@
 {{- $persistence := .Values.persistence | default dict }}
 {{- include "larder.checkPersistence" . }}
 {{- /* The probes use the admin port, so a pod without the cache's port would look ready. */}}
-{{- if regexMatch "(^| )(-s|--unix-socket)" (join " " .Values.extraArgs) }}
+{{- if regexMatch "(^| )(-[AdCFkLMrSvWXZ]*s|--unix-s)" (join " " .Values.extraArgs) }}
 {{- fail "-s in extraArgs would close the TCP port: replace it with --listen=PATH,*" }}
 {{- end }}
 apiVersion: v1
