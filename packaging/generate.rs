@@ -19,7 +19,7 @@ pub(crate) fn main() {
         fs::remove_dir_all(&folder).expect("a writable target folder");
     }
     fs::create_dir_all(&folder).expect("a writable target folder");
-    let reloaded = config::flags::all().filter(|setting| setting.reload);
+    let reloaded = config::flags::all().filter(|setting| setting.is_reloadable());
     let reloaded: Vec<_> = reloaded.map(|setting| roff(setting.name)).collect();
     for (name, options) in [
         ("larder.1", options(&client::command(), "larder")),

@@ -159,7 +159,7 @@ pub(super) fn effective_settings(state: &AdminState) -> Vec<EffectiveSetting> {
             },
             default,
             source: source.to_owned(),
-            reload: setting.reload,
+            reload: setting.is_reloadable(),
             unit: unit(setting),
         }
     });

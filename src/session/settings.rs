@@ -12,8 +12,8 @@
 //! requests need, and `publish` updates those caches. All other code reads [`Settings::effective`], or
 //! [`Settings::at_startup`] for a setting that needs a restart.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -29,6 +29,8 @@ pub struct Settings {
     /// This lock also serializes all changes. Workers take it for commands, so it is never held during I/O.
     configured: Mutex<Config>,
     effective: ArcSwap<Config>,
+    /// The effective settings before any command. Unlike `at_startup`, they have the defaults of the flash tier.
+    first_published: OnceLock<Arc<Config>>,
     /// The open files that the configured connection limit needs, if a lack of them has lowered the effective one.
     pub(crate) needed_open_files: Mutex<Option<u64>>,
     /// The parts that the last reload could not apply, or whose files have changed since and are broken. The reasons
@@ -51,6 +53,7 @@ impl Settings {
             at_startup: effective.clone(),
             configured: Mutex::new(configured),
             effective: ArcSwap::from_pointee(effective),
+            first_published: OnceLock::new(),
             needed_open_files: Mutex::default(),
             failed_reload_parts: Mutex::default(),
             pending_settings: Mutex::default(),
@@ -74,6 +77,12 @@ impl Settings {
         self.effective.load_full()
     }
 
+    /// Whether a command has changed a setting that no reload can change.
+    pub(crate) fn has_override(&self, setting: &flags::Setting) -> bool {
+        let first = self.first_published.get().map_or(&self.at_startup, |it| it);
+        !setting.is_reloadable() && (setting.show)(first) != (setting.show)(&self.effective())
+    }
+
     pub(crate) fn replication_credentials(&self) -> ClientCredentials {
         self.effective().cluster.copies_credentials.clone()
     }
@@ -92,6 +101,10 @@ impl Shared {
                 config.flash.tuning = *tier.tuning.lock();
             }
         });
+        let settings = &self.settings;
+        settings
+            .first_published
+            .get_or_init(|| settings.effective());
         self.allow_compression();
     }
 

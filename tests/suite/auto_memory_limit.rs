@@ -154,8 +154,6 @@ fn a_reload_follows_the_container_up_to_the_ceiling() {
     assert_eq!(after_reload(128, "-m auto\n"), 85);
     assert_eq!(after_reload(256, "-m auto\n"), 213);
     assert_eq!(after_reload(96, "-m auto\n"), 57);
-    // The server keeps its four workers until it is restarted.
-    assert_eq!(after_reload(128, "-m auto\n-t 1\n"), 85);
     assert_eq!(after_reload(128, "-m auto\n-c 20000\n"), 71);
     let host = rustix::system::sysinfo();
     if host.totalram * u64::from(host.mem_unit) > 4400 << 20 {
@@ -165,10 +163,13 @@ fn a_reload_follows_the_container_up_to_the_ceiling() {
     assert_eq!(after_reload(128, "-m 32\n"), 32);
     assert!(!server.log().contains(" error "), "{}", server.log());
 
+    // The server keeps its four workers until it is restarted.
+    assert!(!container.try_reload(&server, "-m auto\n-t 1\n"));
+    assert_eq!(limit_mib(&server), 85);
+    assert_eq!(after_reload(128, "-m 32\n"), 32);
+
     container.resize(UNLIMITED_MIB);
-    fs::write(container.path("larderd.conf"), "-m auto\n").unwrap();
-    server.signal(Signal::HUP);
-    assert!(wait_until(|| server.log().contains("reload failed")));
+    assert!(!container.try_reload(&server, "-m auto\n"));
     assert!(server.log().contains(NO_CONTAINER), "{}", server.log());
     assert_eq!(limit_mib(&server), 32);
 }

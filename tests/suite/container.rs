@@ -89,11 +89,11 @@ fn a_reload_asks_for_a_restart_only_if_the_threads_option_changed() {
     container.reload(&server, "-m 1024\n");
     assert_eq!(limit_mib(&server), 1024);
     assert!(!server.log().contains(complaint), "{}", server.log());
-    container.reload(&server, "-m 1024\n-t 32\n");
+    assert!(!container.try_reload(&server, "-m 1024\n-t 32\n"));
     assert!(server.log().contains(complaint), "{}", server.log());
 
     let server = container.start_with_file("-t 9\n");
-    container.reload(&server, "");
+    assert!(!container.try_reload(&server, ""));
     assert!(server.log().contains(complaint), "{}", server.log());
 }
 

@@ -211,8 +211,8 @@ fn a_command_is_forgotten_once_the_file_has_changed_its_setting() {
 fn an_edit_that_needs_a_restart_undoes_no_command() {
     let daemon = Daemon::start();
     daemon.command("extstore item_size 700");
-    daemon.command("lru_crawler sleep 7");
-    daemon.expect_changes("ext-item-size 800\nlru-crawler-sleep 8", &[]);
+    daemon.command("extstore low_ttl 7");
+    daemon.expect_changes("ext-item-size 800\next-low-ttl 8", &[]);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use crate::admin::{admin_address, get, scrape};
 use crate::support::cli::larder;
 use crate::support::process::{is_root, wait_until};
 use crate::support::server::{free_port, remove_test_variables, run as run_larderd};
+use crate::support::supervisor::Supervisor;
 use crate::support::third_party::{root, run};
 use crate::support::tier::skip;
 use crate::support::{Authority, Server, path_text, text_file};
@@ -135,15 +136,74 @@ fn every_file_can_fail_a_reload() {
 /// These are in the file, because on the command line they would contradict a `unix-socket` that a test adds later.
 const ANY_PORT: &str = "port -1\nudp-port 0\n";
 
-/// A reload that cannot apply such settings fails, even if a restart could.
-fn adds_protection(settings: &str) -> bool {
-    ["auth-file", "admin-token-file", "enable-ssl", "unix-socket"]
-        .iter()
-        .any(|name| settings.starts_with(name))
+#[test]
+fn a_change_that_needs_a_restart_fails_every_reload_until_it_is_undone() {
+    let config = text_file(ANY_PORT);
+    let unit = Unit::new();
+    let state = tempfile::tempdir().expect("a directory");
+    let supervisor = Supervisor::new();
+    let notify = supervisor.path("notify");
+    let service = [
+        ("NOTIFY_SOCKET", &*notify),
+        ("STATE_DIRECTORY", path_text(state.path())),
+    ];
+    let environment = [unit.environment(), service].concat();
+    let flags = ["-v", "-l127.0.0.1", "--config", path_text(config.path())];
+    let server = Server::start_bare_with(&flags, &environment);
+    while !supervisor.notification().starts_with("READY=1") {}
+    let mut client = server.connect();
+    let changes = [
+        ("port 0\nudp-port -1", "port,udp-port"),
+        ("unix-mask 777", "unix-mask"),
+        ("-X", "disable-dumping"),
+        ("admin 127.0.0.1:0", "admin"),
+        ("-f 2", "slab-growth-factor"),
+        ("-D :", "prefix-delimiter"),
+    ];
+    for (limit, (change, names)) in (100..).zip(changes) {
+        let edit = |lines| fs::write(config.path(), format!("{ANY_PORT}-c {limit}\n{lines}\n"));
+        edit(change).expect("a file");
+        for _ in 0..2 {
+            let log = unit.fail_reload(&server);
+            for name in names.split(',') {
+                let line = format!("error changed setting needs a restart  name={name}\n");
+                assert!(log.contains(&line), "{log}");
+            }
+            assert_eq!(client.stat("max_connections"), limit, "{change}");
+            let pending = client.find_stat("stats larder", "pending_settings");
+            assert_eq!(pending.as_deref(), Some(names));
+        }
+        edit("").expect("a file");
+        assert!(unit.try_reload(&server), "{}", server.log());
+        assert_eq!(client.find_stat("stats larder", "pending_settings"), None);
+    }
 }
 
 #[test]
-fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
+fn a_change_that_is_overridden_or_has_no_effect_does_not_fail_a_reload() {
+    let config = text_file("");
+    let unit = Unit::new();
+    let flash = "-oext_page_size=4,ext_path=FOLDER/flash:16m";
+    let server = unit.start(&["--config", path_text(config.path()), "-b100", flash]);
+    server.connect().ask("extstore item_age 7\r\n", "OK\r\n");
+    for (text, succeeds) in [
+        ("", true),
+        ("ext-item-age 8", true),
+        ("ext-item-age 8\next-item-size 700", false),
+        // The flash tier has chosen this one's value, and no command.
+        ("ext-compact-under 3", false),
+        // The command line overrides this one.
+        ("listen-backlog 200", true),
+        // This one has no effect.
+        ("hashpower 20", true),
+    ] {
+        fs::write(config.path(), text).expect("a file");
+        assert_eq!(unit.try_reload(&server), succeeds, "{text}");
+    }
+}
+
+#[test]
+fn a_reload_says_if_the_next_start_could_not_use_a_new_file() {
     let config = text_file(ANY_PORT);
     let directories = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let [first, second] = directories.each_ref().map(|it| path_text(it.path()));
@@ -178,8 +238,7 @@ fn a_reload_fails_if_the_next_start_could_not_use_a_new_file() {
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
         let before = server.log().len();
-        let succeeds = is_usable && !adds_protection(&settings);
-        assert_eq!(try_reload(&server, &environment), succeeds, "{settings}");
+        assert!(!try_reload(&server, &environment), "{settings}");
         let log = server.log().split_off(before);
         assert_eq!(
             log.contains("the next start would fail"),
@@ -222,10 +281,7 @@ fn a_reload_knows_which_files_the_next_start_opens_as_root() {
         ("unix-socket /run/missing/larder.socket".to_owned(), false),
     ] {
         fs::write(config.path(), format!("{settings}\n")).expect("a file");
-        let before = server.log().len();
-        let succeeds = is_usable && !adds_protection(&settings);
-        assert_eq!(unit.try_reload(&server), succeeds, "{settings}");
-        let log = server.log().split_off(before);
+        let log = unit.fail_reload(&server);
         let has_failed = log.contains("the next start would fail");
         assert_eq!(has_failed, !is_usable, "{settings}: {log}");
     }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use super::{ROW, Setting, SettingKind};
+use super::{ROW, Reloading, Setting, SettingKind};
 use crate::cluster::replication::CopyRule;
 use crate::config::cluster::ClusterSource;
 use crate::config::value::{self, Result, ValueError, expected, show_option};
@@ -168,6 +168,7 @@ pub(super) const ROWS: &[Setting] = &[
                resolves to the node's own address and port. For authentication and TLS between the nodes, see \
                --replication-user and --replication-ca. Cannot be combined with --copies, a node list, --ext-path, \
                --protocol=binary or --drop-privileges.",
+        reload: Reloading::NeedsRestartOfPeers,
         ..field! { "PRIMARY,STANDBY", cluster.pair,
             |value| Some(value.parse().or_else(expected)?), |pair| show_option(pair.as_ref())
         }
@@ -203,14 +204,14 @@ pub(super) const ROWS: &[Setting] = &[
         help: "User that this node authenticates as for replication, if its peers require authentication (-Y). The \
                user's ACL must grant +@all and must not be limited to key prefixes. When a reload changes \
                the credentials, replication keeps its old connection until it has opened a new one.",
-        reload: true,
+        reload: Reloading::InOwnStep,
         ..text!("NAME", cluster.copies_credentials.user)
     },
     Setting {
         name: "replication-password-file",
         help: "File with the password of the replication user on its first line. Read again for each new \
                connection.",
-        reload: true,
+        reload: Reloading::InOwnStep,
         ..text!("FILE", cluster.copies_credentials.password_file)
     },
     Setting {
@@ -218,20 +219,20 @@ pub(super) const ROWS: &[Setting] = &[
         help: "Use TLS for replication, and verify the certificates of peers with the CA certificates in this \
                PEM file. Required if peers use TLS (-Z). Each certificate must be valid for the peer's name in the \
                node list or in --pair.",
-        reload: true,
+        reload: Reloading::InOwnStep,
         ..text!("FILE", cluster.copies_credentials.ca_file)
     },
     Setting {
         name: "replication-cert",
         help: "PEM file with the client certificate for replication, if peers require one. A renewed \
                certificate is used within seconds.",
-        reload: true,
+        reload: Reloading::InOwnStep,
         ..text!("FILE", cluster.copies_credentials.cert_file)
     },
     Setting {
         name: "replication-key",
         help: "PEM file with the private key for --replication-cert.",
-        reload: true,
+        reload: Reloading::InOwnStep,
         ..text!("FILE", cluster.copies_credentials.key_file)
     },
 ];

@@ -1,6 +1,6 @@
 //! Settings of memory, eviction and expiry.
 
-use super::{INT_MAX, ROW, Setting, SettingKind, stat, stat_as, stat_or};
+use super::{INT_MAX, ROW, Reloading, Setting, SettingKind, stat, stat_as, stat_or};
 use crate::config::container::AUTO;
 use crate::config::date::Date;
 use crate::config::value::{self, Result, expected, format_bool, seconds, show_bytes, show_option};
@@ -32,7 +32,7 @@ pub(super) const MEMORY: &[Setting] = &[
         },
         show: |config| (config.store.memory_limit >> 20).to_string(),
         copy: copy!(store.memory_limit, is_memory_limit_auto),
-        reload: true,
+        reload: Reloading::InOwnStep,
         stat: stat_raw!("maxbytes", store.memory_limit),
         ..ROW
     },
@@ -42,7 +42,7 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Maximum item size, in bytes or with a unit (512k, 8m, 1g). The size includes the key and the item \
                header, as in memcached. The limit must be between 1k and 1g, at most half of -m, and a multiple of \
                --slab-chunk-max. A reload can raise the limit, but lowering it needs a restart.",
-        reload: true,
+        reload: Reloading::InOwnStep,
         stat: stat_raw!("item_size_max", store.item_size_max),
         ..field! { "SIZE", store.item_size_max,
             |text| value::bytes_in(text, 1, ITEM_SIZE_MAX_LOW..=ITEM_SIZE_MAX_HIGH, "a size from 1k to 1g")?,
@@ -54,6 +54,7 @@ pub(super) const MEMORY: &[Setting] = &[
         short: Some('f'),
         help: "Size ratio between one slab class and the next.",
         stat: stat_as("growth_factor", |config| two(config.store.growth_factor)),
+        reload: Reloading::NeedsColdRestart,
         ..decimal!("FACTOR", store.growth_factor, 1.0, 1024.0)
     },
     Setting {
@@ -61,6 +62,7 @@ pub(super) const MEMORY: &[Setting] = &[
         short: Some('n'),
         help: "Space for key, value and flags in the smallest slab class.",
         stat: stat("chunk_size"),
+        reload: Reloading::NeedsColdRestart,
         ..integer!("BYTES", store.chunk_size_min, 1..=SLAB_PAGE_SIZE)
     },
     Setting {
@@ -70,6 +72,7 @@ pub(super) const MEMORY: &[Setting] = &[
                several chunks of this size. If this option is not set and -I is below 512k, the chunk size is lowered \
                to fit.",
         stat: stat_raw!("slab_chunk_max", store.slab_chunk_max),
+        reload: Reloading::NeedsColdRestart,
         ..field! { "KILOBYTES", store.slab_chunk_max,
             |value| slab_chunk_max(value)?, |size| (size >> 10).to_string()
         }
@@ -78,6 +81,7 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "slab-sizes",
         extended: Some("slab_sizes"),
         help: "Sizes of the slab classes, in bytes. Replaces -f and -n.",
+        reload: Reloading::NeedsColdRestart,
         ..field! { "SIZE-SIZE-...", store.slab_sizes,
             |text| value::slab_sizes(text)?, |sizes| value::join(sizes, "-")
         }
@@ -87,6 +91,7 @@ pub(super) const MEMORY: &[Setting] = &[
         short: Some('C'),
         help: "Disable CAS. Saves 8 bytes per item.",
         stat: stat_as("cas_enabled", |config| format_bool(config.store.cas)),
+        reload: Reloading::NeedsColdRestart,
         ..off_switch!(store.cas)
     },
     Setting {
@@ -99,7 +104,7 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "slab-reassign",
         extended: Some("slab_reassign"),
         help: "Allow pages to move between slab classes, automatically and by the command `slabs reassign`.",
-        reload: true,
+        reload: Reloading::Always,
         ..toggle!(store.balance.reassign)
     },
     Setting {
@@ -107,7 +112,7 @@ pub(super) const MEMORY: &[Setting] = &[
         extended: Some("slab_automove"),
         kind: SettingKind::Optional("MODE", "1"),
         help: "Move pages between slab classes automatically. 0 disables this, and both 1 and 2 enable it.",
-        reload: true,
+        reload: Reloading::Always,
         ..integer!("MODE", store.balance.automove, 0..=2)
     },
     Setting {
@@ -116,7 +121,7 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "Threshold for moving a page from a slab class that evicts old items to a class that evicts young items. \
                With 0.8, a page moves if one class evicts at less than 80% of the age at which another class evicts. \
                The ages are first weighted by item size, as --slab-automove-bias describes.",
-        reload: true,
+        reload: Reloading::Always,
         stat: stat_as("slab_automove_ratio", |config| {
             two(config.store.balance.ratio)
         }),
@@ -128,7 +133,7 @@ pub(super) const MEMORY: &[Setting] = &[
         help: "How strongly page moves favor small items, from 0 to 1. At 1, the largest of the items that --retention \
                does not protect are evicted first, which raises the hit ratio. Lower this setting to keep large items \
                longer. At 0, the size is ignored, as in memcached.",
-        reload: true,
+        reload: Reloading::Always,
         ..field! { "POWER", store.balance.size_bias,
             |text| value::share(text)?, |power| power.to_string()
         }
@@ -246,7 +251,7 @@ pub(super) const EVICTION: &[Setting] = &[
                evicts items that are not requested soon after they were stored, which suits caches whose popular keys \
                rarely change. `volatile-ttl` first evicts the items that expire soonest, and evicts items without a \
                TTL only when no others are left. `noeviction` returns errors instead, as -M does.",
-        reload: true,
+        reload: Reloading::Always,
         choices: || [&LruPolicy::ALL.map(LruPolicy::name)[..], &[ALLKEYS_LRU]].concat(),
         ..field! { "NAME", store.lru.policy,
             |text| lru_policy(text)?, |policy| policy.name().to_owned()
@@ -258,7 +263,7 @@ pub(super) const EVICTION: &[Setting] = &[
         help: "Keep every item that an exact LRU cache with this share of the memory would hold: `half` or `quarter`. \
                `quarter` raises the hit ratio if item sizes differ widely, but evicts large sessions much sooner than \
                memcached does. Use it only if all items can be recomputed.",
-        reload: true,
+        reload: Reloading::Always,
         choices: || [false, true].map(retention_name).to_vec(),
         ..field! { "SHARE", store.short_retention,
             |text| value::choice(&[false, true], retention_name, text)?,
@@ -278,7 +283,7 @@ pub(super) const EVICTION: &[Setting] = &[
         },
         show: |config| format_bool(config.store.lru.maintainer),
         copy: copy!(store.lru.maintainer, store.lru.segmented),
-        reload: true,
+        reload: Reloading::Always,
         stat: stat("lru_maintainer_thread"),
         ..ROW
     },
@@ -286,14 +291,14 @@ pub(super) const EVICTION: &[Setting] = &[
         name: "hot-lru-pct",
         extended: Some("hot_lru_pct"),
         help: "Maximum percentage of a slab class in the HOT queue. HOT and WARM together are limited to 80%.",
-        reload: true,
+        reload: Reloading::Always,
         ..integer!("PERCENT", store.lru.hot_percent, 1..=79)
     },
     Setting {
         name: "warm-lru-pct",
         extended: Some("warm_lru_pct"),
         help: "Maximum percentage of a slab class in the WARM queue.",
-        reload: true,
+        reload: Reloading::Always,
         ..integer!("PERCENT", store.lru.warm_percent, 1..=79)
     },
     Setting {
@@ -301,7 +306,7 @@ pub(super) const EVICTION: &[Setting] = &[
         extended: Some("hot_max_factor"),
         help: "Move an item out of the HOT queue when its idle time exceeds FACTOR multiplied by the idle time of the \
                oldest COLD item.",
-        reload: true,
+        reload: Reloading::Always,
         stat: stat_as("hot_max_factor", |config| {
             two(config.store.lru.hot_age_factor)
         }),
@@ -312,7 +317,7 @@ pub(super) const EVICTION: &[Setting] = &[
         extended: Some("warm_max_factor"),
         help: "Move an item out of the WARM queue when its idle time exceeds FACTOR multiplied by the idle time of the \
                oldest COLD item.",
-        reload: true,
+        reload: Reloading::Always,
         stat: stat_as("warm_max_factor", |config| {
             two(config.store.lru.warm_age_factor)
         }),
@@ -323,7 +328,7 @@ pub(super) const EVICTION: &[Setting] = &[
         extended: Some("temporary_ttl"),
         help: "Keep items with a TTL up to this value in a separate queue, where they normally stay until they \
                expire. They are evicted only if nothing else can make room. Disabled by default. Has no effect with the eviction policy `volatile-ttl`.",
-        reload: true,
+        reload: Reloading::Always,
         stat: stat_or("temporary_ttl", "61"),
         ..field! { "SECONDS", store.lru.temporary_ttl_s,
             |value| Some(seconds(value, 0..=INT_MAX)?), |ttl| show_option(ttl.as_ref())
@@ -345,14 +350,14 @@ pub(super) const EVICTION: &[Setting] = &[
         clear: Some(|config| config.store.grace.periods.clear()),
         show: |config| show_times(&config.store.grace.periods),
         copy: copy!(store.grace.periods),
-        reload: true,
+        reload: Reloading::Always,
         ..ROW
     },
     Setting {
         name: "grace-retry",
         help: "Time after which --grace lets other clients compute the new value, if the first two have not stored \
                it.",
-        reload: true,
+        reload: Reloading::Always,
         ..integer!("SECONDS", store.grace.retry_s, 1..=INT_MAX)
     },
     Setting {
@@ -371,14 +376,14 @@ pub(super) const EVICTION: &[Setting] = &[
         clear: Some(|config| config.wait.clear()),
         show: |config| show_times(&config.wait),
         copy: copy!(wait),
-        reload: true,
+        reload: Reloading::Always,
         ..ROW
     },
     Setting {
         name: "lru-crawler",
         extended: Some("lru_crawler"),
         help: "Remove expired items in the background.",
-        reload: true,
+        reload: Reloading::Always,
         ..toggle!(store.crawler)
     },
 ];

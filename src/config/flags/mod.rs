@@ -115,7 +115,7 @@ mod memory;
 mod network;
 mod process;
 pub(crate) mod silence;
-pub(crate) mod tls;
+mod tls;
 
 use super::Config;
 use super::value::Result;
@@ -139,8 +139,10 @@ pub struct Setting {
     copy: Option<fn(&Config, &mut Config)>,
     /// Text for a default that depends on the machine or on other settings.
     pub default: Option<&'static str>,
-    /// SIGHUP applies a new value without a restart.
-    pub reload: bool,
+    pub reload: Reloading,
+    /// The setting decides who can connect, and only a restart applies it. While its change is pending, so are those
+    /// of the [`Reloading::WithTls`] settings, which were written for its new value.
+    pub(crate) controls_access: bool,
     /// Overrides the line in `stats settings`. By default, its key is the `-o` name and its value comes from `show`.
     pub stat: Option<Stat>,
     /// The allowed values, if the setting is an enumeration.
@@ -164,6 +166,23 @@ pub enum SettingKind {
     Count,
     /// Can only be set through the environment variable with this name.
     Environment(&'static str),
+}
+
+/// What a reload does with a changed value. Unless it applies the value, the reload fails.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Reloading {
+    /// Any valid value is applied.
+    Always,
+    /// The running server can refuse a value, so the setting has a step of its own in `daemon/reload`. If that fails,
+    /// the setting keeps its configured value, and the next reload tries again.
+    InOwnStep,
+    /// These settings are applied together or not at all, in `daemon/reload/tls.rs`.
+    WithTls,
+    NeedsRestart,
+    /// The setting determines how items are laid out in memory, so a warm restart cannot change it.
+    NeedsColdRestart,
+    /// The nodes of a pair cannot replicate while they differ in the setting.
+    NeedsRestartOfPeers,
 }
 
 #[derive(Clone, Copy)]
@@ -208,7 +227,8 @@ const ROW: Setting = Setting {
     show: |_| String::new(),
     copy: None,
     default: None,
-    reload: false,
+    reload: Reloading::NeedsRestart,
+    controls_access: false,
     stat: None,
     choices: Vec::new,
     clear: None,
@@ -233,6 +253,11 @@ impl Setting {
     pub(super) fn variables(&self) -> impl Iterator<Item = String> {
         let former = self.former_name().map(variable_of);
         former.into_iter().chain([self.environment()])
+    }
+
+    /// Whether SIGHUP can apply a new value without a restart.
+    pub fn is_reloadable(&self) -> bool {
+        self.change_cost() == cost::ChangeCost::Reload
     }
 
     /// Gives a reloadable setting the value that it has in `from`.
@@ -369,8 +394,15 @@ mod tests {
 
     #[test]
     fn every_reloadable_setting_can_be_copied() {
-        for setting in all().filter(|setting| setting.reload) {
+        for setting in all().filter(|setting| setting.is_reloadable()) {
             assert!(setting.copy.is_some(), "{}", setting.name);
+        }
+    }
+
+    #[test]
+    fn no_ignored_option_needs_a_restart() {
+        for setting in compatibility::ROWS.iter().filter(|it| it.copy.is_some()) {
+            assert_eq!(setting.reload, Reloading::Always, "{}", setting.name);
         }
     }
 
@@ -381,7 +413,7 @@ mod tests {
         new.verbosity = 2;
         new.tcp_port = 5;
         new.store.memory_limit = 128 << 20;
-        let changes = differing(&old, &new).map(|setting| (setting.name, setting.reload));
+        let changes = differing(&old, &new).map(|it| (it.name, it.is_reloadable()));
         assert_eq!(
             changes.collect::<Vec<_>>(),
             [("port", false), ("memory-limit", true), ("verbose", true)]

@@ -1,6 +1,6 @@
 //! Settings of listeners and connections.
 
-use super::{INT_MAX, ROW, Setting, SettingKind, stat, stat_as};
+use super::{INT_MAX, ROW, Reloading, Setting, SettingKind, stat, stat_as};
 use crate::config::value::{self, Result, join};
 use crate::config::{BindingProtocol, LISTEN_DEFAULT};
 
@@ -46,6 +46,7 @@ pub(super) const ROWS: &[Setting] = &[
                 all
             }
         }),
+        controls_access: true,
         ..ROW
     },
     Setting {
@@ -54,6 +55,7 @@ pub(super) const ROWS: &[Setting] = &[
         help: "TCP port. 0 disables TCP, and -1 selects a free port. If you give -U without -p, TCP uses the same \
                port number as UDP.",
         stat: stat("tcpport"),
+        controls_access: true,
         ..integer!("PORT", tcp_port, PORTS)
     },
     Setting {
@@ -91,6 +93,7 @@ pub(super) const ROWS: &[Setting] = &[
             Some(path) => path.display().to_string(),
             None => "NULL".to_owned(),
         }),
+        controls_access: true,
         ..text!("FILE", unix_socket)
     },
     Setting {
@@ -116,7 +119,7 @@ pub(super) const ROWS: &[Setting] = &[
         name: "conn-limit",
         short: Some('c'),
         help: "Maximum number of client connections.",
-        reload: true,
+        reload: Reloading::InOwnStep,
         stat: stat("maxconns"),
         ..integer!("COUNT", conn_limit, 1..=10_000_000)
     },

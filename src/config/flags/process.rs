@@ -1,6 +1,6 @@
 //! Settings of commands, the admin listener, threads and the process.
 
-use super::{ROW, Setting, SettingKind, silence, stat, stat_as, stat_or};
+use super::{ROW, Reloading, Setting, SettingKind, silence, stat, stat_as, stat_or};
 use crate::config::admin::AdminListen;
 use crate::config::value::{self, format_bool, or_expected};
 
@@ -48,8 +48,13 @@ pub(super) const COMMANDS: &[Setting] = &[
             config.stats_detail = true;
             Ok(())
         },
-        show: |config| char::from(config.stat_prefix_delimiter).to_string(),
-        stat: stat("stat_key_prefix"),
+        // `-D :` differs from no option, because it enables `stats detail`.
+        show: |config| match config.stat_prefix_delimiter {
+            b':' if !config.stats_detail => String::new(),
+            delimiter => char::from(delimiter).to_string(),
+        },
+        default: Some(":"),
+        stat: stat_or("stat_key_prefix", ":"),
         ..ROW
     },
     Setting {
@@ -95,6 +100,8 @@ pub(super) const COMMANDS: &[Setting] = &[
                hash from --hash-password. Clients authenticate over the text protocol, and with -S also over the \
                binary protocol. ACLs go into the same file, as larder-users(5) describes. Read again when it changes, and on SIGHUP.",
         stat: stat_or("auth_enabled_ascii", "no"),
+        reload: Reloading::NeedsRestartOfPeers,
+        controls_access: true,
         ..text!("FILE", auth_file)
     },
     Setting {
@@ -104,6 +111,8 @@ pub(super) const COMMANDS: &[Setting] = &[
                file. Without -Y, they are read from the file named by the environment variable MEMCACHED_SASL_PWDB, \
                and only the binary protocol is enabled, as in memcached.",
         stat: stat("auth_enabled_sasl"),
+        reload: Reloading::NeedsRestartOfPeers,
+        controls_access: true,
         ..switch!(sasl)
     },
     Setting {
@@ -111,6 +120,7 @@ pub(super) const COMMANDS: &[Setting] = &[
         kind: SettingKind::Environment("MEMCACHED_SASL_PWDB"),
         help: "Users file for -S if -Y is not given, with one NAME:PASSWORD per line. Trailing empty fields, as in \
                `NAME:PASSWORD:::::::`, are ignored. Read again when it changes, and on SIGHUP.",
+        controls_access: true,
         ..text!("FILE", sasl_users)
     },
 ];
@@ -137,6 +147,7 @@ pub(super) const ADMIN: &[Setting] = &[
         name: "admin-tls",
         help: "Accept only TLS on the admin listener, also for health checks. It uses --ssl-chain-cert and --ssl-key, \
                and does not need --tls. With --tls, the listener accepts TLS even without this option.",
+        controls_access: true,
         ..switch!(admin_tls)
     },
     Setting {
@@ -156,7 +167,7 @@ pub(super) const ADMIN: &[Setting] = &[
         clear: Some(|config| config.silenced_checks.clear()),
         show: |config| config.silenced_checks.join(","),
         copy: copy!(silenced_checks),
-        reload: true,
+        reload: Reloading::Always,
         ..ROW
     },
 ];
@@ -187,7 +198,7 @@ pub(super) const PROCESS: &[Setting] = &[
         help: "Log more to standard error. -v logs startup, shutdown and changes, and -vv adds connections. Higher \
                levels add nothing. Unlike memcached, larderd never logs requests; use `larder monitor` to see them. \
                You can also give the level as a number, as in `verbose 1` or LARDER_VERBOSE=1.",
-        reload: true,
+        reload: Reloading::Always,
         stat: stat("verbosity"),
         ..integer!("MODE", verbosity, 0..=u8::MAX)
     },

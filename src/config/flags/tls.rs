@@ -1,14 +1,13 @@
 //! Settings of TLS.
 
-use super::{ROW, Setting, SettingKind, stat, stat_as, stat_or};
+use super::{ROW, Reloading, Setting, SettingKind, stat, stat_as, stat_or};
 use crate::config::tls::{TlsMode, TlsVersion, verify};
 use crate::config::value::{self, expected, integer};
 
-/// A reload applies these together, see `daemon/reload/tls.rs`.
-pub(crate) const ROWS: &[Setting] = &[
+pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "enable-ssl",
-        reload: true,
+        reload: Reloading::WithTls,
         short: Some('Z'),
         help: "The same as `--tls required`.",
         apply: |config, value| {
@@ -26,7 +25,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "tls",
-        reload: true,
+        reload: Reloading::WithTls,
         help: "Whether clients use TLS 1.2 or 1.3 on the TCP addresses. `preferred` serves clients with and without \
                TLS on the same port, for the time in which they move. A reload to `required` closes the connections \
                without TLS. A prefix in -l overrides the mode for one address: `notls:` disables TLS, `btls:` requires \
@@ -36,7 +35,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-chain-cert",
-        reload: true,
+        reload: Reloading::WithTls,
         extended: Some("ssl_chain_cert"),
         help: "PEM file with the server certificate, followed by the intermediate certificates. SIGHUP and the \
                command `refresh_certs` read the file again, without affecting open connections.",
@@ -45,7 +44,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-key",
-        reload: true,
+        reload: Reloading::WithTls,
         extended: Some("ssl_key"),
         help: "PEM file with the private key, if it is not in the certificate file. Only the \
                daemon should have read access.",
@@ -54,7 +53,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-auto-reload",
-        reload: true,
+        reload: Reloading::WithTls,
         help: "Load the files of --ssl-chain-cert, --ssl-key and --ssl-ca-cert within seconds of any change, if the \
                key matches and the certificate is within its dates. With `no`, changed files wait for a \
                reload, even if the certificate in use expires.",
@@ -62,7 +61,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-verify-mode",
-        reload: true,
+        reload: Reloading::WithTls,
         extended: Some("ssl_verify_mode"),
         help: "Whether clients need a certificate (mutual TLS). Mode 0 does not request a certificate. Mode 1 requests \
                one and rejects an invalid one. Modes 2 and 3 require a valid certificate, and need `--tls required` and \
@@ -86,7 +85,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-ciphers",
-        reload: true,
+        reload: Reloading::WithTls,
         extended: Some("ssl_ciphers"),
         help: "Cipher suites for TLS 1.2, by their OpenSSL names and separated by colons. larderd supports \
                ECDHE-ECDSA-AES256-GCM-SHA384, ECDHE-ECDSA-AES128-GCM-SHA256, ECDHE-ECDSA-CHACHA20-POLY1305, and the \
@@ -98,7 +97,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-ca-cert",
-        reload: true,
+        reload: Reloading::WithTls,
         extended: Some("ssl_ca_cert"),
         help: "PEM file with the CA certificates that verify client certificates. The file is reloaded together with \
                the server certificate.",
@@ -107,7 +106,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-session-cache",
-        reload: true,
+        reload: Reloading::WithTls,
         extended: Some("ssl_session_cache"),
         help: "Allow clients to resume TLS sessions, which makes handshakes faster. Without this option, larderd does \
                a full handshake for every connection. memcached, by contrast, always accepts session tickets.",
@@ -115,7 +114,7 @@ pub(crate) const ROWS: &[Setting] = &[
     },
     Setting {
         name: "ssl-min-version",
-        reload: true,
+        reload: Reloading::WithTls,
         extended: Some("ssl_min_version"),
         kind: SettingKind::Value("VERSION"),
         help: "Minimum TLS version: 2 is TLS 1.2, and 3 is TLS 1.3. In memcached, 0 and 1 select TLS 1.0 and 1.1. \

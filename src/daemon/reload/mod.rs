@@ -1,4 +1,5 @@
-//! SIGHUP: reads the settings again, applies those that can change at run time, and logs those that need a restart.
+//! SIGHUP: reads the settings again, and applies those that can change at run time. If a changed setting stays
+//! unapplied, the reload fails, and so does every later one until the restart, or until the change is undone.
 //!
 //! The parts of a reload are independent, so that a mistake in one file cannot keep a revoked credential valid. A part
 //! that fails keeps its previous state, and is reported in `stats larder` until the next reload.
@@ -21,7 +22,7 @@ use super::check::pending::check_new_files;
 use super::startup_message;
 use crate::admin::AdminAuth;
 use crate::config::Config;
-use crate::config::flags::{self, Setting};
+use crate::config::flags::{self, Reloading};
 use crate::config::loaded::FileSetting;
 use crate::config::parse::{self, StartAction};
 use crate::config::value::show_bytes;
@@ -32,25 +33,6 @@ use crate::util::host_memory::usable_memory;
 
 /// A snapshot is packed anew, so its items can take one more byte in this many: up to two pages in each shard.
 const REPACKING_ONE_IN: u64 = 1024;
-
-/// The settings that a reload can refuse, by the start of their names. Each has a step of its own in
-/// [`Reload::apply_settings`], and keeps its configured value if that fails, so that the next reload tries again.
-const REFUSABLE: [&str; 4] = [
-    "conn-limit",
-    "memory-limit",
-    "max-item-size",
-    "replication-",
-];
-
-/// A reload cannot apply these, and must not report success while the cache is less protected than its file says.
-const PROTECTIVE_SETTINGS: [&str; 6] = [
-    "auth-file",
-    "enable-sasl",
-    "listen",
-    "unix-socket",
-    "admin-token-file",
-    "admin-tls",
-];
 
 // The parts whose files are also followed, by their names in `stats larder`.
 const USERS: &str = "users";
@@ -108,10 +90,6 @@ impl Reload {
         }
         let failed = parts.iter().filter(|(_, result)| result.is_err());
         let failed: Vec<&str> = failed.map(|(name, _)| *name).collect();
-        let pending = settings.pending_settings.lock().clone();
-        for name in pending {
-            log::warn!("changed setting needs a restart  name={name}");
-        }
         let after = settings.configured();
         let changed: Vec<&str> = flags::differing(&before, &after)
             .map(|it| it.name)
@@ -224,25 +202,38 @@ impl Reload {
             self.apply_item_size(new),
             self.apply_replication_credentials(new),
             self.check_next_start(new),
-            self.check_protection(new),
         ];
-        let is_refusable = |it: &Setting| {
-            tls::is_tls_setting(it) || REFUSABLE.iter().any(|name| it.name.starts_with(name))
-        };
         self.configure(|configured| {
-            for setting in flags::all().filter(|it| it.reload && !is_refusable(it)) {
+            for setting in flags::all().filter(|it| it.reload == Reloading::Always) {
                 setting.copy_value(new, configured);
             }
         });
         self.shared.update_spare_memory();
+        self.log_kept_values();
+        let pending = self.report_pending(new);
+        results.into_iter().chain([pending]).collect()
+    }
+
+    /// Publishes and logs the changes that only a restart applies. Fails unless commands override all of them.
+    fn report_pending(&self, new: &Config) -> Result<(), Failed> {
         let settings = &self.shared.settings;
         let configured = settings.configured();
         let is_tls_pending = tls::awaited_setting(&configured, new).is_some();
         let pending = flags::differing(&configured, new)
-            .filter(|it| !it.reload || is_tls_pending && tls::is_tls_setting(it));
-        *settings.pending_settings.lock() = pending.map(|it| it.name).collect();
-        self.log_kept_values();
-        results.into_iter().collect()
+            .filter(|it| !it.is_reloadable() || is_tls_pending && tls::is_tls_setting(it));
+        let mut names = Vec::new();
+        let mut result = Ok(());
+        for setting in pending {
+            names.push(setting.name);
+            let message = format!("changed setting needs a restart  name={}", setting.name);
+            if settings.has_override(setting) {
+                log::warn!("{message}");
+            } else {
+                result = Err(fail(message));
+            }
+        }
+        *settings.pending_settings.lock() = names;
+        result
     }
 
     /// Configures settings other than the memory limit.
@@ -269,22 +260,11 @@ impl Reload {
         }
     }
 
-    fn check_protection(&self, new: &Config) -> Result<(), Failed> {
-        let running = self.shared.settings.at_startup();
-        let mut changed = flags::differing(running, new).map(|it| it.name);
-        match changed.find(|name| PROTECTIVE_SETTINGS.contains(name)) {
-            Some(name) => Err(fail(format!(
-                "cannot apply `{name}`, so clients are admitted as before; restart larderd"
-            ))),
-            None => Ok(()),
-        }
-    }
-
     /// An operator may have reloaded in order to undo a command such as `cache_memlimit`.
     fn log_kept_values(&self) {
         let effective = self.shared.settings.effective();
         let configured = self.shared.settings.configured();
-        for setting in flags::differing(&effective, &configured).filter(|it| it.reload) {
+        for setting in flags::differing(&effective, &configured).filter(|it| it.is_reloadable()) {
             let name = setting.name;
             // The connection limit is lowered without any command, and the log itself shows the verbosity.
             if !matches!(name, "conn-limit" | "verbose") {
@@ -500,7 +480,7 @@ mod tests {
         let memory = reload.apply_memory_limit(new.store.memory_limit, false);
         let item_size = reload.apply_item_size(&new);
         let configured = reload.shared.settings.configured();
-        let is_applied = flags::differing(&new, &configured).all(|it| !it.reload);
+        let is_applied = flags::differing(&new, &configured).all(|it| !it.is_reloadable());
         assert_eq!(memory.and(item_size).is_ok(), is_applied, "{flags}");
         let store = &reload.shared.store;
         (store.memory_limit() >> 20, store.item_size_max() >> 20)

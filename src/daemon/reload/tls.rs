@@ -6,28 +6,17 @@
 
 use super::{Failed, Reload, fail};
 use crate::config::Config;
-use crate::config::flags::{self, Setting};
+use crate::config::flags::{self, Reloading, Setting};
 use crate::net::tls::{CertificateSettings, Material};
 
-/// The settings that decide who can connect, and that only a restart applies.
-const ACCESS_SETTINGS: [&str; 7] = [
-    "auth-file",
-    "enable-sasl",
-    "sasl-users",
-    "listen",
-    "port",
-    "unix-socket",
-    "admin-tls",
-];
-
 pub(super) fn is_tls_setting(setting: &Setting) -> bool {
-    flags::tls::ROWS.iter().any(|it| it.name == setting.name)
+    setting.reload == Reloading::WithTls
 }
 
 /// The name of a changed setting for which the TLS settings must wait, if there is one.
 pub(super) fn awaited_setting(configured: &Config, new: &Config) -> Option<&'static str> {
-    let mut names = flags::differing(configured, new).map(|it| it.name);
-    names.find(|name| ACCESS_SETTINGS.contains(name))
+    let awaited = flags::differing(configured, new).find(|it| it.controls_access);
+    awaited.map(|it| it.name)
 }
 
 pub(super) struct TlsResults {
@@ -100,7 +89,7 @@ impl Reload {
 
     fn configure_tls(&self, new: &Config) {
         self.configure(|configured| {
-            for setting in flags::tls::ROWS.iter().filter(|it| it.reload) {
+            for setting in flags::all().filter(|it| is_tls_setting(it)) {
                 setting.copy_value(new, configured);
             }
         });

@@ -94,10 +94,17 @@ impl Container {
 
     #[track_caller]
     pub(crate) fn reload(&self, server: &Server, settings: &str) {
+        assert!(self.try_reload(server, settings), "{}", server.log());
+    }
+
+    /// Returns whether the reload has succeeded.
+    pub(crate) fn try_reload(&self, server: &Server, settings: &str) -> bool {
         fs::write(self.path("larderd.conf"), settings).expect("a file");
-        let reloads = || server.log().matches("settings reloaded").count();
-        let before = reloads();
+        let before = server.log().len();
         server.signal(Signal::HUP);
-        assert!(wait_until(|| reloads() > before), "{}", server.log());
+        let has_logged = |words| server.log()[before..].contains(words);
+        let has_ended = || has_logged("settings reloaded") || has_logged("reload failed");
+        assert!(wait_until(has_ended), "{}", server.log());
+        has_logged("settings reloaded")
     }
 }
