@@ -99,6 +99,7 @@ struct Watcher {
     queue: VecDeque<u8>,
     /// Lines that were dropped and not reported yet.
     skipped: u64,
+    has_input_ended: bool,
 }
 
 /// Counters for `stats`.
@@ -146,6 +147,7 @@ impl Hub {
             streams,
             queue: VecDeque::new(),
             skipped: 0,
+            has_input_ended: false,
         });
         self.update(store, &watchers);
         Ok(())
@@ -275,6 +277,17 @@ impl Hub {
         if let Some(watcher) = watchers.iter_mut().find(|watcher| watcher.id == id) {
             let size = watcher.queue.len().min(OUTPUT_SIZE_HIGH);
             output.extend(watcher.queue.drain(..size));
+        }
+    }
+
+    /// Queues memcached's line for a watcher that has closed its side, once. TCP does not show whether such a client
+    /// still reads. One that has gone answers the line with a reset, and so frees its place even if no event occurs.
+    pub(crate) fn report_input_end(&self, id: u64) {
+        let mut watchers = self.watchers.lock();
+        if let Some(watcher) = watchers.iter_mut().find(|watcher| watcher.id == id)
+            && !std::mem::replace(&mut watcher.has_input_ended, true)
+        {
+            watcher.queue.extend(b"watcher_conn_read_closed=1\n");
         }
     }
 
@@ -584,6 +597,7 @@ mod tests {
             streams: 1,
             queue: VecDeque::new(),
             skipped: 0,
+            has_input_ended: false,
         };
         assert!(watcher.offer(b"0123456789\n", 32));
         assert!(watcher.offer(b"0123456789\n", 32));

@@ -1,7 +1,9 @@
-//! `watch changes`: a program can copy all items while other clients change them.
+//! `watch`: a program can copy all items while other clients change them, and a watcher need only read.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
 use crate::support::{Client, Server};
 
@@ -71,4 +73,64 @@ fn reading_each_changed_key_gives_a_complete_copy() {
     for (key, value) in copy {
         assert_eq!(value, read(&mut reader, &key), "{key}");
     }
+}
+
+/// What a watcher receives when it closes its side.
+const INPUT_END: &str = "watcher_conn_read_closed=1";
+
+fn iterations(client: &mut Client) -> u64 {
+    let count = client
+        .find_stat("stats threads", "0:passes")
+        .expect("a worker");
+    count.parse().expect("a number")
+}
+
+#[test]
+fn a_watcher_whose_input_has_ended_gets_events_until_it_has_gone() {
+    let server = Server::start(&["-t", "1", "-l", "FOLDER/unix"]);
+    let mut client = server.connect();
+    let local = || Client::unix(&server.folder().join("unix"));
+    for (mut watcher, awaits_reply) in [
+        (server.connect(), false),
+        (server.connect(), true),
+        (local(), false),
+    ] {
+        watcher.send("watch mutations\r\n");
+        if !awaits_reply {
+            watcher.finish_sending();
+        }
+        watcher.expect("OK\r\n");
+        if awaits_reply {
+            watcher.finish_sending();
+        }
+        assert_eq!(watcher.line(), INPUT_END);
+        let before = iterations(&mut client);
+        assert!(watcher.drain(Duration::from_millis(200)).is_empty());
+        assert!(iterations(&mut client) - before < 50, "the worker spins");
+        for _ in 0..2 {
+            client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+            assert!(watcher.line().contains("type=item_store key=k "));
+        }
+        drop(watcher);
+        assert!(wait_until(|| {
+            client.ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
+            client.stat("log_watchers") == 0
+        }));
+    }
+}
+
+#[test]
+fn a_watcher_that_has_gone_is_closed_without_any_event() {
+    let server = Server::start(&["-l", "FOLDER/unix"]);
+    let mut client = server.connect();
+    for mut watcher in [
+        server.connect(),
+        Client::unix(&server.folder().join("unix")),
+    ] {
+        watcher.ask("watch evictions\r\n", "OK\r\n");
+        assert_eq!(client.stat("log_watchers"), 1);
+        drop(watcher);
+        client.await_stat("log_watchers", |count| count == 0);
+    }
+    client.await_stat("curr_connections", |count| count == 1);
 }
