@@ -1,7 +1,7 @@
 //! systemd: status and watchdog messages (`sd_notify`), socket activation, and the file descriptor store.
 //!
 //! Other service managers use the same protocol. Without a service manager, all functions do nothing. The file
-//! descriptor store preserves the item memory and the listening sockets across a restart.
+//! descriptor store preserves the item memory, the listening sockets and idle connections across a restart.
 //!
 //! The sd-notify crate is not used, because it blocks indefinitely if the service manager does not read its messages.
 
@@ -55,7 +55,7 @@ pub(super) const MEMORY_NAME: &str = "larder-memory";
 pub(super) struct InheritedFds {
     /// Sockets bound by the service manager (socket activation).
     pub(super) sockets: Vec<StoredSocket>,
-    /// Listeners of the previous process.
+    /// Listeners and connections of the previous process.
     pub(super) fd_store: Vec<StoredSocket>,
     /// Items of the previous process (`--keep-memory`).
     pub(super) memory: Option<File>,
@@ -220,8 +220,14 @@ impl SdNotify {
         for name in names {
             self.send(&format!("FDSTOREREMOVE=1\nFDNAME={name}\n"));
         }
-        if !names.is_empty()
-            && let Some((socket, address)) = &self.socket
+        if !names.is_empty() {
+            self.await_processing();
+        }
+    }
+
+    /// Waits until the service manager has processed all messages so far.
+    pub(super) fn await_processing(&self) {
+        if let Some((socket, address)) = &self.socket
             && let Err(error) = barrier(socket, address)
         {
             log::warn!("the service manager does not respond  error={error}");

@@ -10,8 +10,13 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::Get;
 use nix::{getsockopt_impl, libc};
 
-/// The start of the kernel's `struct tcp_info`, up to `tcpi_last_data_sent`.
-type Fields = [u32; 12];
+/// The start of the kernel's `struct tcp_info`, up to `tcpi_notsent_bytes`.
+type Fields = [u32; NOTSENT_BYTES + 1];
+
+// Positions in `Fields`.
+const LAST_DATA_SENT: usize = 11;
+const LAST_DATA_RECV: usize = 13;
+const NOTSENT_BYTES: usize = 36;
 
 struct Reader {
     fields: Fields,
@@ -21,7 +26,7 @@ struct Reader {
 impl Get<Option<Fields>> for Reader {
     fn uninit() -> Self {
         Self {
-            fields: Fields::default(),
+            fields: [0; _],
             size: size_of::<Fields>().try_into().expect("a small size"),
         }
     }
@@ -51,8 +56,22 @@ getsockopt_impl!(
     Reader
 );
 
-/// The time since the last output, or else since the handshake. `None` for a Unix socket, and under qemu-user.
+/// `None` for a Unix socket, and under qemu-user.
+fn field(socket: &impl AsFd, position: usize) -> Option<u32> {
+    Some(getsockopt(socket, TcpInfo).ok()??[position])
+}
+
+/// The time since the last output, or else since the handshake.
 pub(super) fn time_without_output(socket: &impl AsFd) -> Option<Duration> {
-    let [.., last_data_sent_ms] = getsockopt(socket, TcpInfo).ok()??;
-    Some(Duration::from_millis(last_data_sent_ms.into()))
+    field(socket, LAST_DATA_SENT).map(|ms| Duration::from_millis(ms.into()))
+}
+
+/// The time since the last input has arrived, or else since the handshake.
+pub(super) fn time_without_input(socket: &impl AsFd) -> Option<Duration> {
+    field(socket, LAST_DATA_RECV).map(|ms| Duration::from_millis(ms.into()))
+}
+
+/// Whether the kernel holds output for which the client has had no room yet.
+pub(super) fn has_unsent_output(socket: &impl AsFd) -> bool {
+    field(socket, NOTSENT_BYTES).is_some_and(|size| size > 0)
 }

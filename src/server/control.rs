@@ -8,6 +8,7 @@ use std::task::Waker;
 use crossbeam_channel::Sender;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::{TimeVal, TimeValLike};
+use parking_lot::Mutex;
 
 use super::accept::connection_limit::ConnectionLimit;
 use super::accept::shared_listeners::SharedListeners;
@@ -23,6 +24,7 @@ use crate::config::log_level;
 use crate::config::tls::{TlsPolicy, TlsUse};
 use crate::diagnosis::metrics::client_certificates::ClientCertificates;
 use crate::diagnosis::metrics::hosts::HostReading;
+use crate::net::kept_connections::KeptConnection;
 use crate::net::stream::Stream;
 use crate::net::tls::ServerTls;
 use crate::session::flash::tier::FlashRead;
@@ -53,6 +55,8 @@ pub struct RunningServer {
     pub(super) listeners: SharedListeners,
     pub(super) connection_limit: ConnectionLimit,
     pub(super) connection_table: Arc<ConnectionTable>,
+    /// What the workers set aside for the next process at shutdown. `None` if no connection is to be kept.
+    pub(super) kept_connections: Option<Mutex<Vec<KeptConnection>>>,
     pub(super) workers: Vec<Arc<Mailbox>>,
     /// TLS handshake threads.
     pub(super) handshakers: Vec<Arc<Mailbox>>,

@@ -76,6 +76,11 @@ impl Session {
         self.restriction == Restriction::Abandoned
     }
 
+    /// Whether the session is late, abandoned or only for operators.
+    pub(crate) fn is_restricted(&self) -> bool {
+        self.restriction != Restriction::None
+    }
+
     /// Handles one request of a late session. Returns `None` if it is executed as usual.
     pub(super) fn step_late(
         &mut self,

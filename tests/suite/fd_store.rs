@@ -1,4 +1,6 @@
-//! systemd's file descriptor store: item memory and listeners outlive a restart.
+//! systemd's file descriptor store: item memory, listeners and connections outlive a restart.
+
+mod connections;
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

@@ -151,9 +151,9 @@ pub(super) const MEMORY: &[Setting] = &[
     },
     Setting {
         name: "keep-memory",
-        help: "Enable warm restart by keeping the items and the listening sockets across `systemctl restart`. systemd \
-               holds them in its file descriptor store, so the unit needs FileDescriptorStoreMax=. The packaged units \
-               have it. Without systemd, larderd refuses to start. \
+        help: "Enable warm restart by keeping the items, and the sockets of --keep-listeners, across `systemctl \
+               restart`. systemd holds them in its file descriptor store, so the unit needs FileDescriptorStoreMax=. \
+               The packaged units have it. Without systemd, larderd refuses to start. \
                After a crash or an incompatible change of settings, the cache starts empty. \
                Changes to -f, -n, -C and the slab sizes are incompatible, as is -I below 512k. Raising -m is \
                compatible if the new limit is below 16 GiB, or at most twice the limit with which the cache last \

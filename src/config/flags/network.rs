@@ -180,8 +180,9 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "keep-listeners",
         help: "Keep the listening sockets open across `systemctl restart`, so that new connections wait for the new \
-               process instead of being refused. systemd holds the sockets in its file descriptor store, so the unit \
-               needs FileDescriptorStoreMax=. The packaged units have it. Implied by --keep-memory.",
+               process instead of being refused. Without replication, idle connections without TLS or a login pass to \
+               the new process too. systemd holds the sockets in its file descriptor store, so the unit needs \
+               FileDescriptorStoreMax=. The packaged units have it. Implied by --keep-memory.",
         ..switch!(keep_listeners)
     },
     Setting {

@@ -177,8 +177,8 @@ pub(super) const PROCESS: &[Setting] = &[
         name: "drain-timeout",
         extended: Some("drain_timeout"),
         help: "Maximum time that a graceful shutdown (SIGTERM, SIGUSR1 or `shutdown graceful`) waits for requests in \
-               progress and for replies that clients have not received. Idle connections are closed immediately. 0 \
-               does not wait.",
+               progress and for replies that clients have not received. It does not wait for idle connections. 0 \
+               does not wait at all.",
         ..integer!("SECONDS", drain_timeout_s, 0..=3600)
     },
     Setting {

@@ -12,9 +12,10 @@
 //! systemd, and `shared_listeners.rs` lends them to the workers. `new_client.rs` accepts one connection.
 //! `connection_limit.rs` enforces `-c`, and `operator_access.rs` lets operators and peers in above that limit. TLS
 //! connections pass through `tls_handshake.rs` on their way to a worker. `startup_queue.rs` keeps the connections that
-//! were queued during startup in order.
+//! were queued during startup in order, and `kept_connections.rs` adds those of the previous process.
 
 pub(super) mod connection_limit;
+mod kept_connections;
 pub(super) mod listener;
 pub(super) mod new_client;
 pub(super) mod operator_access;
@@ -37,6 +38,7 @@ use super::control::RunningServer;
 use super::worker::balance::Assignment;
 use super::worker::mailbox::Inbox;
 use crate::limits::{ACCEPT_COUNT_MAX, ACCEPT_PAUSE_MS};
+use crate::net::kept_connections::Parcel;
 use crate::session::{REFUSAL, Shared};
 use connection_limit::{LogLimit, Reservation};
 use listener::Listener;
@@ -107,9 +109,9 @@ impl Acceptor {
     }
 
     /// Accepts connections until the stop message arrives, then closes the listeners.
-    pub(super) fn run(mut self) {
+    pub(super) fn run(mut self, kept: Option<Parcel>) {
         let mut events = Events::with_capacity(1);
-        self.serve_startup_queue();
+        self.serve_startup_queue(kept);
         let mut poll_timeout = Some(Duration::ZERO);
         while self.inbox.messages.is_empty() {
             // Without the spare descriptor, a worker could give the last free one to a client.

@@ -12,7 +12,7 @@ use super::listener::{Listener, Sockets, configure_tcp, dialect, resolve};
 use crate::config::tls::verify;
 use crate::config::{Config, Listen};
 use crate::net::fd_store::StoredSocket;
-use crate::server::worker::connection_table::{BoundAddress, ListenerInfo};
+use crate::server::worker::connection_table::BoundAddress;
 use crate::start_error::StartError;
 
 pub(crate) fn into_listeners(
@@ -104,10 +104,8 @@ fn add(
         // The path of an abstract socket is empty.
         None => BoundAddress::Unix(bound.as_pathname().unwrap_or("".as_ref()).to_owned()),
     };
-    sockets.listeners.push(Listener {
-        socket: socket.into(),
-        info: ListenerInfo::new(bound_address, dialect(protocol), tls),
-    });
+    let listener = Listener::new(socket, bound_address, dialect(protocol), tls)?;
+    sockets.listeners.push(listener);
     Ok(())
 }
 
@@ -243,13 +241,9 @@ mod tests {
 
     #[test]
     fn public_addresses_are_open_without_login_or_client_certificate() {
-        let at = |address: &str, tls: Option<ListenTls>| Listener {
-            socket: TcpListener::bind("127.0.0.1:0").unwrap().into(),
-            info: ListenerInfo::new(
-                BoundAddress::Tcp(address.parse().unwrap()),
-                Dialect::Auto,
-                tls,
-            ),
+        let at = |address: &str, tls: Option<ListenTls>| {
+            let address = BoundAddress::Tcp(address.parse().unwrap());
+            Listener::new(tcp().0.socket, address, Dialect::Auto, tls).unwrap()
         };
         let sockets = Sockets {
             listeners: vec![

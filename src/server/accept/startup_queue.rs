@@ -7,10 +7,13 @@
 //!
 //! Closed connections go first, in the order of their arrival, and then those whose close may be stuck behind their
 //! input. The others have had no reply, so their requests may take effect at any later time.
+//!
+//! A connection that the previous process has kept is older than its requests, so it arrives with its last input.
 
 use super::Acceptor;
 use super::listener::Listener;
-use super::new_client::is_connection_error;
+use super::new_client::{NewClient, is_connection_error};
+use crate::net::kept_connections::Parcel;
 use crate::server::worker::balance::Assignment;
 use crate::server::worker::mailbox::WorkerMessage;
 use crate::server::worker::startup_queue::{Arrival, QueuedClient};
@@ -19,7 +22,8 @@ use crate::server::worker::startup_queue::{Arrival, QueuedClient};
 const QUEUED_COUNT_MAX: usize = 1 << 16;
 
 impl Acceptor {
-    pub(super) fn serve_startup_queue(&self) {
+    pub(super) fn serve_startup_queue(&self, kept: Option<Parcel>) {
+        let mut kept = kept.map_or_else(Vec::new, |parcel| self.take_over(parcel));
         let mut budget = QUEUED_COUNT_MAX;
         let mut waiting = Vec::new();
         loop {
@@ -29,6 +33,7 @@ impl Acceptor {
             for listener in self.listeners.iter().filter(admits_plain) {
                 clients.extend(self.accept_queued(listener, &mut budget));
             }
+            let mut clients = merge(std::mem::take(&mut kept), clients);
             waiting.extend(clients.extract_if(.., |client| client.arrival != Arrival::Closed));
             // Closed connections can take all slots, which they free once they are executed. More may be behind them.
             if clients.is_empty() || self.server.connection_limit.has_room() {
@@ -52,11 +57,9 @@ impl Acceptor {
 
     /// Leaves errors and the clients above the connection limit to the acceptor's loop.
     fn accept_queued(&self, listener: &Listener, budget: &mut usize) -> Vec<QueuedClient> {
-        let server = &self.server;
-        let now_s = self.shared.clock.now().uptime_s;
         let mut queued = Vec::new();
         while *budget > 0
-            && let Some(slot) = server.connection_limit.reserve()
+            && let Some(slot) = self.server.connection_limit.reserve()
         {
             *budget -= 1;
             let client = match listener.accept() {
@@ -65,10 +68,30 @@ impl Acceptor {
                 Err(_) => break,
             };
             slot.admit();
-            let table = &server.connection_table;
-            let (stream, info) = client.register(table, Assignment::provisional(0), now_s);
-            queued.push(QueuedClient::new(stream, info, self.opened_at));
+            queued.push(self.queue(client));
         }
         queued
     }
+
+    /// The client must have a slot under the connection limit.
+    pub(super) fn queue(&self, client: NewClient<'_>) -> QueuedClient {
+        let table = &self.server.connection_table;
+        let now_s = self.shared.clock.now().uptime_s;
+        let (stream, info) = client.register(table, Assignment::provisional(0), now_s);
+        QueuedClient::new(stream, info, self.opened_at)
+    }
+}
+
+/// Preserves the order within each list. That of an accept queue is more exact than the times of its connections.
+fn merge(kept: Vec<QueuedClient>, accepted: Vec<QueuedClient>) -> Vec<QueuedClient> {
+    let mut merged = Vec::with_capacity(kept.len() + accepted.len());
+    let mut kept = kept.into_iter().peekable();
+    for client in accepted {
+        while let Some(earlier) = kept.next_if(|it| it.last_input_at <= client.last_input_at) {
+            merged.push(earlier);
+        }
+        merged.push(client);
+    }
+    merged.extend(kept);
+    merged
 }

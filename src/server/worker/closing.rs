@@ -78,12 +78,15 @@ impl Worker {
     }
 
     pub(super) fn close_if(&mut self, is_closed: impl Fn(&Connection) -> bool) {
-        let connections = self.connections.iter();
-        let closed = connections.filter(|(_, connection)| is_closed(connection));
-        let keys: Vec<usize> = closed.map(|(key, _)| key).collect();
-        for key in keys {
+        for key in self.keys_where(is_closed) {
             self.close(key, CloseReason::Shutdown);
         }
+    }
+
+    pub(super) fn keys_where(&self, is_chosen: impl Fn(&Connection) -> bool) -> Vec<usize> {
+        let connections = self.connections.iter();
+        let chosen = connections.filter(|(_, connection)| is_chosen(connection));
+        chosen.map(|(key, _)| key).collect()
     }
 
     pub(super) fn close(&mut self, key: usize, reason: CloseReason) {

@@ -20,6 +20,7 @@ use crate::config::tls::ListenTls;
 use crate::diagnosis::metrics::client_certificates::{ClientCertificate, ClientCertificates};
 use crate::diagnosis::metrics::hosts::{Host, HostActivity, HostReading, IntervalCounts};
 use crate::diagnosis::metrics::setup::CertificateValidity;
+use crate::net::kept_connections::ListenerId;
 use crate::net::stream::Stream;
 use crate::session::{
     CURSOR_START, Choice, Chosen, ClientReport, CommandName, ConnState, Dialect, Killed, Peer,
@@ -67,17 +68,20 @@ impl BoundAddress {
 /// The settings of a listener, which apply to its connections.
 #[derive(Debug)]
 pub(crate) struct ListenerInfo {
+    pub(crate) id: ListenerId,
     pub(crate) bound_address: BoundAddress,
     pub(crate) dialect: Dialect,
     /// `None` if the listener follows the `tls` setting, see `RunningServer::tls_of`.
     pub(crate) tls: Option<ListenTls>,
-    name: Arc<str>,
+    /// As in the users file.
+    pub(crate) name: Arc<str>,
     /// One more than the uptime in seconds at which a client last sent input, or zero. A port monitor sends none.
     used_s: AtomicU32,
 }
 
 impl ListenerInfo {
     pub(crate) fn new(
+        id: ListenerId,
         bound_address: BoundAddress,
         dialect: Dialect,
         prefix: Option<ListenTls>,
@@ -87,6 +91,7 @@ impl ListenerInfo {
             BoundAddress::Udp(_) | BoundAddress::Unix(_) => Some(ListenTls::Off),
         };
         Arc::new(Self {
+            id,
             name: bound_address.name(),
             bound_address,
             dialect,
@@ -735,7 +740,7 @@ mod tests {
                 .map(|peer| peer.parse::<SocketAddr>().unwrap())
                 .map(|peer| (peer.ip(), peer.port())),
             local: local.map(|local| local.parse().unwrap()),
-            listener: ListenerInfo::new(bound_address, Dialect::Auto, None),
+            listener: ListenerInfo::new(ListenerId::default(), bound_address, Dialect::Auto, None),
             assignment: Assignment::provisional(1),
             above_limit: false,
             now_s: 5,
@@ -758,7 +763,7 @@ mod tests {
     }
 
     fn listener_row() -> Arc<ConnectionInfo> {
-        let listener = ListenerInfo::new(listener(), Dialect::Auto, None);
+        let listener = ListenerInfo::new(ListenerId::default(), listener(), Dialect::Auto, None);
         Arc::new(ConnectionInfo::of_listener(3, listener, 2))
     }
 

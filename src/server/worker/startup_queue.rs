@@ -38,9 +38,11 @@ pub(crate) struct QueuedClient {
     /// Its assignment to this worker is provisional.
     pub(crate) info: Arc<ConnectionInfo>,
     pub(crate) arrival: Arrival,
+    /// To a tick of the kernel. `None` for a Unix socket.
+    pub(crate) last_input_at: Option<Instant>,
     arrived_size: usize,
-    /// The client has connected during startup, so it may have given up and left input in its kernel. The input of a
-    /// Unix socket arrives at once.
+    /// The client has connected before startup ended, so it may have given up and left input in its kernel. The input
+    /// of a Unix socket arrives at once.
     has_waited: bool,
 }
 
@@ -58,7 +60,9 @@ impl QueuedClient {
         } else {
             Arrival::Waiting
         };
+        let input_age = stream.time_without_input();
         Self {
+            last_input_at: input_age.and_then(|age| Instant::now().checked_sub(age)),
             stream,
             info,
             arrival,

@@ -8,6 +8,7 @@ use super::open_listener::OpenClient;
 use crate::auth::sasl::Exchange;
 use crate::auth::{CertificateSubject, ConnectionPermit, Identity, UserQuota, Users};
 use crate::protocol::ReplyFormat;
+use crate::session::Session;
 
 #[derive(Debug)]
 pub(crate) struct AuthenticatedUser {
@@ -140,6 +141,14 @@ impl AuthState {
         if let Some(user) = self.user_mut() {
             user.permit = None;
         }
+    }
+}
+
+impl Session {
+    /// Whether the client has neither logged in nor has to.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        let user = self.auth.user();
+        !self.must_log_in() && user.is_none_or(|it| it.method == AuthMethod::Anonymous)
     }
 }
 

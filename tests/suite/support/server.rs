@@ -143,6 +143,25 @@ impl Server {
         flags: &[&str],
         environment: &[(&str, &str)],
     ) -> Self {
+        Self::spawn(Self::given(&files), flags, environment, false, Until::Ready)
+    }
+
+    /// [`Self::start_given`] without waiting, for a start that may fail.
+    pub(super) fn spawn_given(
+        files: &[OwnedFd],
+        flags: &[&str],
+        environment: &[(&str, &str)],
+    ) -> Self {
+        Self::spawn(
+            Self::given(files),
+            flags,
+            environment,
+            false,
+            Until::Spawned,
+        )
+    }
+
+    fn given(files: &[OwnedFd]) -> Command {
         // Python receives the descriptors, moves them to 3 and up, and executes larderd. So larderd
         // inherits only these.
         const SCRIPT: &str = "import array, fcntl, os, socket, sys
@@ -161,9 +180,9 @@ os.execv(sys.argv[1], sys.argv[1:])
         command.args(["-I", "-S", "-c", SCRIPT]).arg(larderd());
         let mut command = prepare(command);
         let (ours, theirs) = UnixStream::pair().expect("a pair of sockets");
-        send_files(&ours, &files).expect("files to be sent");
+        send_files(&ours, files).expect("files to be sent");
         command.stdin(OwnedFd::from(theirs));
-        Self::spawn(command, flags, environment, false, Until::Ready)
+        command
     }
 
     /// [`Self::start`] after a shell script, such as `ulimit -n 100`.

@@ -91,6 +91,17 @@ impl Supervisor {
         server
     }
 
+    /// Starts a server with the stored descriptors, and does not wait for it.
+    pub(crate) fn spawn(&self, flags: &[&str]) -> Server {
+        let stored = self.stored.lock().expect("a lock");
+        let files = stored.iter().map(|(_, file)| file.try_clone());
+        let files: Vec<_> = files.collect::<Result<_, _>>().expect("descriptors");
+        drop(stored);
+        let (address, names) = (self.path("notify"), self.names().join(":"));
+        let environment = [("NOTIFY_SOCKET", &*address), ("LISTEN_FDNAMES", &*names)];
+        Server::spawn_given(&files, flags, &environment)
+    }
+
     /// The next notification.
     #[track_caller]
     pub(crate) fn notification(&self) -> String {

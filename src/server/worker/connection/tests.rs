@@ -12,6 +12,7 @@ use socket2::SockRef;
 use super::*;
 use crate::config::Config;
 use crate::limits::SCRATCH_SIZE;
+use crate::net::kept_connections::ListenerId;
 use crate::net::socket_buffers;
 use crate::server::worker::balance::Assignment;
 use crate::server::worker::barrier::{ARRIVAL_GAP, Barrier, PendingBarrier};
@@ -28,7 +29,12 @@ fn accept(server: &TestServer, socket: OwnedFd) -> Connection {
     let accepted = AcceptInfo {
         peer: peer.map(|peer| (peer.ip(), peer.port())),
         local: None,
-        listener: ListenerInfo::new(BoundAddress::Unix("".into()), Dialect::Auto, None),
+        listener: ListenerInfo::new(
+            ListenerId::default(),
+            BoundAddress::Unix("".into()),
+            Dialect::Auto,
+            None,
+        ),
         assignment: Assignment::provisional(0),
         above_limit: false,
         now_s: 0,
