@@ -7,7 +7,7 @@ command -v linux.uml > /dev/null || { echo "linux.uml is missing, install Debian
 disk=$(realpath "$1")
 shared=$(mktemp -d)
 trap 'rm -rf "$shared"' EXIT
-cp "$2"/* "$(dirname "$0")/units.sh" "$(dirname "$0")/memory.py" "$shared"
+cp "$2"/* "$(dirname "$0")/units.sh" "$(dirname "$0")/memory.py" "$(dirname "$0")"/../clients/pooled.* "$shared"
 shift 2
 
 # User-mode Linux has one virtual CPU, and switches between host processes at each system call. On a busy host, that is much
