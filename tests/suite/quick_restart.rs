@@ -1,12 +1,16 @@
 //! `kill; sleep 2; start`: a start while the previous process is still stopping.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use rustix::process::Signal;
 
 use crate::support::process::wait_until;
-use crate::support::server::{free_port, larderd, run};
+use crate::support::server::{free_port, larderd, run, use_program};
 use crate::support::{Client, Server, path_text};
+
+/// The programs of the first and the second process. `None` is this version.
+pub(crate) type Programs = [Option<PathBuf>; 2];
 
 /// The options of each kind of file, and whether it keeps items.
 const FILES: [(&str, bool); 5] = [
@@ -39,6 +43,10 @@ fn start_waiting(flags: &[&str]) -> Server {
 
 #[test]
 fn a_start_waits_for_the_files_and_ports_of_a_process_that_is_stopping() {
+    expect_wait(&[None, None]);
+}
+
+pub(crate) fn expect_wait(programs: &Programs) {
     for (files, keeps_items) in FILES {
         let directory = tempfile::tempdir().expect("a directory");
         let files = files.replace("DIR", path_text(directory.path()));
@@ -48,8 +56,10 @@ fn a_start_waits_for_the_files_and_ports_of_a_process_that_is_stopping() {
             free_port()
         );
         let flags: Vec<_> = flags.split(' ').collect();
+        use_program(programs[0].clone());
         let mut first = Server::start_bare(&flags);
         let mut client = begin_stop(&first);
+        use_program(programs[1].clone());
         let mut second = start_waiting(&flags);
         client.ask("2\r\n", "STORED\r\n");
         drop(client);
@@ -67,12 +77,18 @@ fn a_start_waits_for_the_files_and_ports_of_a_process_that_is_stopping() {
 
 #[test]
 fn a_start_beside_a_running_process_fails() {
+    expect_refusal(&[None, None]);
+}
+
+pub(crate) fn expect_refusal(programs: &Programs) {
     for (files, _) in FILES {
         let directory = tempfile::tempdir().expect("a directory");
         let files = files.replace("DIR", path_text(directory.path()));
         let flags = format!("-l 127.0.0.1 -p -1 {files}");
         let flags: Vec<_> = flags.split(' ').collect();
+        use_program(programs[0].clone());
         let _first = Server::start_bare(&flags);
+        use_program(programs[1].clone());
         let second = run(&[&flags[..], &["-u", "root"]].concat(), &[]);
         assert_eq!(second.code, Some(1), "{files}: {}", second.stderr);
         let is_busy = second.stderr.contains("another process uses this file");

@@ -32,6 +32,7 @@ use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use rustix::io::{ReadWriteFlags, preadv2};
 use serde::{Deserialize, Serialize};
 
+use super::super::lock::{ItemLock, lock_holder};
 use super::super::memcached_files;
 use super::super::sparse_file::first_data;
 use crate::config::flash::FlashConfig;
@@ -97,6 +98,7 @@ enum SavedState {
 struct OpenFlashFile {
     path: PathBuf,
     file: File,
+    lock: ItemLock,
     first_page: usize,
     /// Size of its pages, in bytes.
     size: u64,
@@ -149,7 +151,8 @@ impl FlashFiles {
             let fail = |error: io::Error| StartError::file("-o ext_path", &wanted.path, error);
             memcached_files::check_extstore_unused(&wanted.path).map_err(fail)?;
             let options = atomic_file::create_options(0o600, 0);
-            let file = atomic_file::open_locked(&wanted.path, &options).map_err(fail)?;
+            let lock = ItemLock::new(&wanted.path).map_err(fail)?;
+            let file = lock.open(&wanted.path, &options).map_err(fail)?;
             let count = wanted.size / config.page_size;
             let size = count * config.page_size;
             let state = read_state(&file, size);
@@ -165,6 +168,7 @@ impl FlashFiles {
             files.push(OpenFlashFile {
                 path: wanted.path.clone(),
                 file,
+                lock,
                 first_page: buckets.len(),
                 size,
             });
@@ -283,15 +287,15 @@ impl FlashFiles {
     }
 
     pub(super) fn mark_stopping(&self) {
-        for OpenFlashFile { file, .. } in &self.files {
-            atomic_file::mark_stopping(file);
+        for OpenFlashFile { file, lock, .. } in &self.files {
+            lock.mark_stopping(Some(file));
         }
     }
 
     /// Lets the next process use the files, even if a hung read keeps this one from exiting.
     pub(super) fn unlock(&self) {
-        for OpenFlashFile { file, .. } in &self.files {
-            atomic_file::unlock(file);
+        for OpenFlashFile { file, lock, .. } in &self.files {
+            lock.release(Some(file));
         }
     }
 
@@ -549,7 +553,7 @@ pub(crate) fn check(
         let size = wanted.size / config.page_size * config.page_size;
         // Ignore the error if a running larderd has the file locked. After a change of the configured size, the file is
         // recognized as larderd's only by its saved page state, and a running larderd has not written that state yet.
-        let is_in_use = || atomic_file::lock_holder(&file).is_some();
+        let is_in_use = || lock_holder(&wanted.path).is_some();
         if let Err(error) = check_contents(&file, size, secret)
             && !is_in_use()
         {

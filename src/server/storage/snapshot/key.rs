@@ -10,12 +10,14 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustix::fs::{XattrFlags, fgetxattr, fsetxattr};
 
 use super::super::encryption::cipher_of;
+use super::super::lock::lock_holder;
 use crate::config::Config;
 use crate::config::date::Date;
 use crate::encryption::{Cipher, KeyId, StorageSecret};
@@ -71,7 +73,7 @@ impl SnapshotKey {
     }
 
     /// Fails unless this key can read the snapshot that a running process will write in place of the emptied file.
-    pub(super) fn check_announced(&self, emptied: &File) -> io::Result<()> {
+    pub(super) fn check_announced(&self, emptied: &File, path: &Path) -> io::Result<()> {
         let mut id = [0; KeyId::SIZE];
         let Ok(size) = fgetxattr(emptied, KEY_ATTRIBUTE, &mut id) else {
             return Ok(());
@@ -82,9 +84,9 @@ impl SnapshotKey {
         };
         match checked {
             // After a crash, nobody holds the lock, and no snapshot will follow.
-            Err(error) if atomic_file::lock_holder(emptied).is_some() => Err(io::Error::other(
-                format!("once the running larderd has stopped and written it, {error}"),
-            )),
+            Err(error) if lock_holder(path).is_some() => Err(io::Error::other(format!(
+                "once the running larderd has stopped and written it, {error}"
+            ))),
             _ => Ok(()),
         }
     }

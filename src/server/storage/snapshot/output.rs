@@ -130,8 +130,12 @@ impl<'s> SnapshotOutput<'s> {
         })
     }
 
-    /// Ends the file, and returns it with its size. `prepare` is called before it replaces the old one.
-    pub(super) fn finish(self, trailer: &[u8], prepare: impl FnOnce()) -> io::Result<(File, u64)> {
+    /// Ends the file, and returns it with its size. `replace` must put it in the place of the old one.
+    pub(super) fn finish(
+        self,
+        trailer: &[u8],
+        replace: impl FnOnce(AtomicFile) -> io::Result<File>,
+    ) -> io::Result<(File, u64)> {
         self.write(self.place(&mut self.lock(), trailer))?;
         let end = self.end.into_inner();
         self.lease.during_io(|| {
@@ -142,9 +146,6 @@ impl<'s> SnapshotOutput<'s> {
         })?;
         // Rename the file in a separate `during_io` call. If the sync above hangs and shutdown gives up on this thread,
         // the first `during_io` never returns, so the old snapshot is not replaced.
-        self.lease.during_io(|| {
-            prepare();
-            Ok((self.new.finish()?, end.size))
-        })
+        self.lease.during_io(|| Ok((replace(self.new)?, end.size)))
     }
 }

@@ -19,8 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::with_suffix;
-use crate::util::atomic_file;
+use crate::util::atomic_file::{self, with_suffix};
 
 /// Why a later start may load more items from a snapshot than this one.
 #[derive(Clone, Copy, Debug)]
