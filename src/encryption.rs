@@ -20,6 +20,10 @@ const SECRET_SIZE_MIN: usize = 32;
 /// Maximum size of the key file, in bytes.
 const SECRET_SIZE_MAX: u64 = 4096;
 
+/// Ends the errors about a wrong key. A password manager or an editor can change the line end of a key that is text.
+/// Trimming it is no cure, because a random key can end with those bytes too.
+pub(crate) const EXACT_KEY: &str = "every byte of a key counts, including spaces and line ends";
+
 pub(crate) const TAG_SIZE: usize = 16;
 
 pub(crate) const NONCE_SIZE: usize = 12;

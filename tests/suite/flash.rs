@@ -468,8 +468,9 @@ fn encrypted_files_open_only_with_their_key() {
     larder_test_support::long_running!();
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
-    fs::write(folder.path().join("key"), [7; 32]).expect("a key");
-    fs::write(folder.path().join("other"), [8; 32]).expect("a key");
+    let key = "k".repeat(32);
+    fs::write(folder.path().join("key"), format!("{key}\n")).expect("a key");
+    fs::write(folder.path().join("other"), key).expect("a key");
     let snapshot = format!("{here}/snapshot");
     let plain = FLAGS.replace("FOLDER", here);
     let sealed = format!("{plain},ext_key_file={here}/key");
@@ -491,6 +492,13 @@ fn encrypted_files_open_only_with_their_key() {
         assert_eq!(ended.code, Some(1), "{wrong:?}: {}", ended.stderr);
         assert!(
             ended.stderr.contains("set -o ext_key_file"),
+            "{}",
+            ended.stderr
+        );
+        let has_key = wrong.contains(&other.as_str());
+        assert_eq!(
+            ended.stderr.contains("line ends"),
+            has_key,
             "{}",
             ended.stderr
         );

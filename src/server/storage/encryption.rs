@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use crate::config::Config;
 pub(crate) use crate::encryption::StorageSecret;
-use crate::encryption::{Cipher, KeyId, TAG_SIZE, part_nonce};
+use crate::encryption::{Cipher, EXACT_KEY, KeyId, TAG_SIZE, part_nonce};
 use crate::start_error::StartError;
 use crate::util::atomic_file;
 
@@ -49,8 +49,9 @@ impl StorageSecret {
 
     /// Derives the key with this id. Fails if there is no secret, or if the key came from a different one.
     pub(crate) fn find_cipher(secret: Option<&Self>, id: &KeyId) -> io::Result<Cipher> {
-        let cipher = secret.and_then(|secret| secret.cipher_with(id));
-        cipher.ok_or_else(|| io::Error::other(OTHER_KEY))
+        let secret = secret.ok_or_else(|| io::Error::other(OTHER_KEY))?;
+        let cipher = secret.cipher_with(id);
+        cipher.ok_or_else(|| io::Error::other(format!("{OTHER_KEY}; {EXACT_KEY}")))
     }
 }
 

@@ -115,6 +115,7 @@ fn nothing_is_written_or_stored_without_the_key() {
             &["load", "--key-file", &other, &archive],
             "not encrypted with the key",
         ),
+        (&["load", "--key-file", &other, &archive], "line ends"),
         (&["load", "--key-file", &moved, &plain], "is not encrypted"),
     ] {
         larder_fails(&address, words, 5, message);
@@ -180,6 +181,7 @@ fn a_resumed_dump_is_encrypted_anew() {
     for (option, message) in [
         (&["--unencrypted"][..], "the archive is encrypted"),
         (&["--key-file", &other], "not encrypted with the key"),
+        (&["--key-file", &other], "line ends"),
     ] {
         larder_fails(&source.address, &[&resume, option].concat(), 5, message);
     }

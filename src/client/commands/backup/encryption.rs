@@ -13,7 +13,7 @@ use std::path::Path;
 
 use super::archive_key::{ArchiveKey, shown_path};
 use crate::client::encrypted_parts::{PartDecryptor, PartEncryptor};
-use crate::encryption::KeyId;
+use crate::encryption::{EXACT_KEY, KeyId};
 
 const MAGIC: &[u8; 16] = b"larder dump 001\n";
 
@@ -106,7 +106,8 @@ impl<'a, R: BufRead> DecryptingReader<'a, R> {
         let cipher = KeyId::from_bytes(&id).and_then(|id| key.secret.cipher_with(&id));
         let cipher = cipher.ok_or_else(|| {
             io::Error::other(format!(
-                "the archive was not encrypted with the key in {}; name its key with --key-file FILE",
+                "the archive was not encrypted with the key in {}; name its key with --key-file FILE; \
+                 {EXACT_KEY}",
                 shown_path(&key.path)
             ))
         })?;
