@@ -14,7 +14,7 @@ use crate::support::process::{
 };
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
-use crate::support::server::run;
+use crate::support::server::{larderd, run, use_program};
 use crate::support::tier::skip;
 use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text, text_file};
@@ -616,4 +616,43 @@ fn a_memory_file_that_fills_its_file_system_keeps_its_items() {
         server.signal(Signal::TERM);
         assert!(server.await_exit().success());
     }
+}
+
+/// The name that FILE.meta gives to the program whose index it describes.
+fn saved_by(setup: &Setup) -> Vec<u8> {
+    let meta = std::fs::read(setup.meta()).expect("metadata");
+    let at = memchr::memmem::find(&meta, larder::VERSION.as_bytes()).expect("the version");
+    meta[at..][..usize::from(meta[at - 1])].to_vec()
+}
+
+#[test]
+fn only_the_same_program_counts_as_the_same_build() {
+    larder_test_support::long_running!();
+    let setup = Setup::new();
+    // Programs may not be executable in /tmp.
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let [same, other] = [("same", ""), ("other", "more")].map(|(name, more)| {
+        let program = directory.path().join(name);
+        // A file that this process has open for writing could not be executed while a child inherits it.
+        let script = r#"cp "$0" "$1" && printf %s "$2" >> "$1""#;
+        let mut shell = std::process::Command::new("sh");
+        shell
+            .args(["-c", script])
+            .arg(larderd())
+            .arg(&program)
+            .arg(more);
+        assert!(shell.status().expect("a shell").success());
+        Some(program)
+    });
+    let mut reply = "STORED\r\n";
+    let [first, second, third] = [None, same, other].map(|program| {
+        use_program(program);
+        let server = setup.start(&[]);
+        server.connect().ask("add key 0 0 1\r\nv\r\n", reply);
+        reply = "NOT_STORED\r\n";
+        stop(server, Signal::TERM);
+        saved_by(&setup)
+    });
+    assert_eq!(first, second);
+    assert_ne!(first, third);
 }

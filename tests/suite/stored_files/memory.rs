@@ -115,7 +115,7 @@ type Dictionaries = Vec<(u8, bool, Vec<u8>)>;
 
 type ArenaShift = u32;
 
-/// The access clock, whether pages have checksums, and the release. Only that release reads what follows.
+/// The access clock, whether pages have checksums, and the build. Only that build reads what follows.
 type Appendix<'b> = ((i64, Vec<(i64, i64)>), u8, &'b str);
 
 type Meta = ([u8; 16], u32, i64, Beginning, [u64; 4], Vec<Shard>);
