@@ -14,10 +14,10 @@ use crate::support::process::{
 };
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
-use crate::support::server::{larderd, run, use_program};
+use crate::support::server::{free_port, larderd, run, use_program};
 use crate::support::tier::skip;
 use crate::support::values::incompressible;
-use crate::support::{Client, Server, path_text, text_file};
+use crate::support::{Client, Server, Supervisor, path_text, text_file};
 
 /// A temporary folder with a memory file.
 struct Setup {
@@ -521,10 +521,10 @@ fn a_full_file_system_causes_evictions_and_no_crash() {
     // A tmpfs of 24 MiB in a new mount namespace. Needs root.
     let script = "mount -t tmpfs -o size=24m tmpfs \"$0\" && exec \"$@\"";
     let folder = tempfile::tempdir().expect("a folder");
-    let port = crate::support::server::free_port();
+    let port = free_port();
     let mut command = std::process::Command::new("unshare");
     command.args(["-m", "sh", "-c", script]).arg(folder.path());
-    command.arg(crate::support::server::larderd());
+    command.arg(larderd());
     command.args([
         "-u",
         "root",
@@ -595,7 +595,7 @@ fn a_memory_file_that_fills_its_file_system_keeps_its_items() {
     // This server only holds the mount.
     let mut command = std::process::Command::new("unshare");
     command.args(["-m", "sh", "-c", &format!("{mount} && exec \"$@\""), "sh"]);
-    command.arg(crate::support::server::larderd());
+    command.arg(larderd());
     let holder = Server::start_through(command, &[], &[]);
     let inside = format!("/proc/{}/root{}", holder.pid(), path_text(&file));
     let flags = ["-v", "-m", "24", "-e", &inside];
@@ -655,4 +655,65 @@ fn only_the_same_program_counts_as_the_same_build() {
     });
     assert_eq!(first, second);
     assert_ne!(first, third);
+}
+
+fn is_on_tmpfs(directory: &Path) -> bool {
+    rustix::fs::statfs(directory).is_ok_and(|system| system.f_type == 0x0102_1994)
+}
+
+/// Asserts that a start and the check fail with this cause, and that they leave the metadata as it is.
+#[track_caller]
+fn expect_refusal(flags: &[&str], meta: &Path, cause: &str) {
+    let before = std::fs::read(meta).ok();
+    for action in ["-v", "--check-config"] {
+        let others = ["-u", "root", "-l", "127.0.0.1", "-p", "-1", action];
+        let refused = run(&[&others, flags].concat(), &[]);
+        assert_eq!(refused.code, Some(1), "{action}: {}", refused.stderr);
+        assert!(refused.stderr.contains(cause), "{}", refused.stderr);
+        assert_eq!(std::fs::read(meta).ok(), before);
+    }
+}
+
+#[test]
+fn with_a_key_a_memory_file_is_refused_on_a_disk_and_can_move_to_memory() {
+    let setup = Setup::new();
+    let disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
+    let tmpfs = setup.file.parent().expect("a directory");
+    if is_on_tmpfs(disk.path()) || !is_on_tmpfs(tmpfs) {
+        return skip("needs a disk and a tmpfs");
+    }
+    let key = text_file(&"k".repeat(32));
+    let key = format!("--ext-key-file={}", path_text(key.path()));
+    let file = disk.path().join("memory");
+    let meta = file.with_extension("meta");
+    let flags = ["-e", path_text(&file), &key];
+    expect_refusal(&flags, &meta, "DAX");
+    assert!(!file.exists());
+
+    let server = Server::start(&flags[..2]);
+    server.connect().ask("ms key 1\r\nv\r\n", "HD\r\n");
+    stop(server, Signal::TERM);
+    expect_refusal(&flags, &meta, "move the file and its .meta file");
+
+    let moved = std::process::Command::new("mv")
+        .args([&file, &meta, tmpfs])
+        .status();
+    assert!(moved.expect("mv").success());
+    let server = setup.start(&[&key]);
+    server.connect().ask("mg key v\r\n", "VA 1\r\nv\r\n");
+}
+
+#[test]
+fn with_a_key_kept_memory_is_allowed() {
+    let key = text_file(&"k".repeat(32));
+    let key = format!("--ext-key-file={}", path_text(key.path()));
+    let supervisor = Supervisor::new();
+    let port = free_port().to_string();
+    let flags = ["--keep-memory", "-l", "127.0.0.1", "-p", &port, &key];
+    let server = supervisor.start(&flags, Vec::new());
+    let address = server.address();
+    Client::tcp(address).ask("ms key 1\r\nv\r\n", "HD\r\n");
+    stop(server, Signal::TERM);
+    let _server = supervisor.start(&flags, Vec::new());
+    Client::tcp(address).ask("mg key v\r\n", "VA 1\r\nv\r\n");
 }

@@ -46,6 +46,7 @@ pub(super) fn run(
         check_pair(config, &mut report);
     }
     report.require(Server::check(config));
+    report.require(Server::check_memory_is_volatile(config));
     if let Some(warning) = Authenticator::replication_warning(config) {
         report.caveat("--replication-user", warning);
     }
