@@ -717,3 +717,130 @@ fn with_a_key_kept_memory_is_allowed() {
     let _server = supervisor.start(&flags, Vec::new());
     Client::tcp(address).ask("mg key v\r\n", "VA 1\r\nv\r\n");
 }
+
+/// Asserts whether `--check-config` says that a start with these flags would empty the memory file.
+#[track_caller]
+fn expect_forecast(flags: &[&str], is_emptied: bool) {
+    let others = ["-l", "127.0.0.1", "--check-config"];
+    let checked = run(&[&others, flags].concat(), &[]);
+    assert_eq!(checked.code, Some(0), "{flags:?}: {}", checked.stderr);
+    let is_said = checked.stderr.contains("would empty the memory file");
+    assert_eq!(is_said, is_emptied, "{flags:?}: {}", checked.stderr);
+    assert!(
+        !is_emptied || !checked.stdout.contains("valid"),
+        "{}",
+        checked.stdout
+    );
+}
+
+#[test]
+fn the_check_says_which_changes_would_empty_the_file() {
+    larder_test_support::long_running!();
+    for (change, is_emptied) in [
+        ("-f1.5", true),
+        ("-n100", true),
+        ("-C", true),
+        ("-m128", false),
+        ("-t3", false),
+    ] {
+        let setup = Setup::new();
+        let flags = [&*setup.flag, change];
+        expect_forecast(&flags, false);
+        let server = setup.start(&[]);
+        server.connect().ask("ms key 1\r\nv\r\n", "HD\r\n");
+        expect_forecast(&flags, is_emptied);
+        expect_forecast(&[&setup.flag, "-m20g"], true);
+        stop(server, Signal::TERM);
+        expect_forecast(&flags, is_emptied);
+        let mut server = setup.start(&[change]);
+        let reply = if is_emptied { "EN\r\n" } else { "HD\r\n" };
+        server.connect().ask("mg key\r\n", reply);
+        expect_forecast(&flags, false);
+        // A crash leaves nothing to lose.
+        server.signal(Signal::KILL);
+        server.await_exit();
+        expect_forecast(&flags[..1], false);
+    }
+}
+
+#[test]
+fn the_check_finds_the_kept_memory_of_its_own_configuration() {
+    let settings = format!("keep-memory\nlisten 127.0.0.1\nport {}\n", free_port());
+    let [own, other] = [(); 2].map(|()| text_file(&settings));
+    let supervisor = Supervisor::new();
+    let _server = supervisor.start(&["--config", path_text(own.path())], Vec::new());
+    expect_forecast(&["--config", path_text(own.path())], false);
+    for file in [&own, &other] {
+        std::fs::write(file, format!("{settings}-f 1.5\n")).expect("a file");
+    }
+    expect_forecast(&["--config", path_text(own.path())], true);
+    expect_forecast(&["--config", path_text(other.path())], false);
+}
+
+/// Changes the sample of the key hash in this metadata, as if a build for another processor had written it.
+fn change_hash_sample(meta: &mut [u8]) {
+    /// The fields before the sample.
+    type Beginning = ([u8; 16], u32, i64, u32, u32, f64, u8, u32);
+    let (described, digest) = meta.split_last_chunk_mut::<32>().expect("a digest");
+    let (_, rest): (Beginning, _) = postcard::take_from_bytes(&described[16..]).expect("fields");
+    let at = described.len() - rest.len();
+    described[at] ^= 1;
+    digest.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, described).as_ref());
+}
+
+impl Setup {
+    fn change_hash_sample(&self) {
+        let mut meta = std::fs::read(self.meta()).expect("metadata");
+        change_hash_sample(&mut meta);
+        std::fs::write(self.meta(), meta).expect("a file");
+    }
+}
+
+#[test]
+fn the_file_of_a_build_for_another_processor_is_refused_until_a_snapshot_has_its_items() {
+    let setup = Setup::new();
+    let snapshot = format!(
+        "--snapshot={}",
+        path_text(&setup.file.with_file_name("snapshot"))
+    );
+    let server = setup.start(&[]);
+    server.connect().ask("ms key 1\r\nv\r\n", "HD\r\n");
+    stop(server, Signal::TERM);
+    setup.change_hash_sample();
+    expect_refusal(&[&setup.flag], &setup.meta(), "another processor");
+    expect_refusal(
+        &[&setup.flag, &snapshot],
+        &setup.meta(),
+        "another processor",
+    );
+
+    // The build that has written the file runs once more.
+    setup.change_hash_sample();
+    stop(setup.start(&[&snapshot]), Signal::TERM);
+    setup.change_hash_sample();
+    expect_forecast(&[&setup.flag, &snapshot], true);
+    let server = setup.start(&[&snapshot]);
+    server.connect().ask("mg key v\r\n", "VA 1\r\nv\r\n");
+}
+
+#[test]
+fn the_kept_memory_of_a_build_for_another_processor_does_not_prevent_the_start() {
+    let supervisor = Supervisor::new();
+    let port = free_port().to_string();
+    let flags = ["--keep-memory", "-l", "127.0.0.1", "-p", &port];
+    stop(supervisor.start(&flags, Vec::new()), Signal::TERM);
+    let memory = std::fs::File::from(supervisor.stored("larder-memory").expect("the memory"));
+    let mut at = [0; 8];
+    memory.read_exact_at(&mut at, 32).expect("a header");
+    let at = u64::from_le_bytes(at);
+    let size = memory.metadata().expect("a file").len() - at;
+    let mut meta = vec![0; usize::try_from(size).expect("a small size")];
+    memory.read_exact_at(&mut meta, at).expect("metadata");
+    change_hash_sample(&mut meta);
+    memory.write_all_at(&meta, at).expect("metadata");
+    let log = stop(supervisor.start(&flags, Vec::new()), Signal::TERM);
+    assert!(
+        log.contains("empty cache: the items were written by a build for"),
+        "{log}"
+    );
+}

@@ -35,7 +35,8 @@ pub(super) const ROWS: &[Setting] = &[
         name: "ext-key-file",
         extended: Some("ext_key_file"),
         help: "Encrypt snapshots, backups and values on flash with AES-256-GCM, using the key in this file. The key \
-               must have at least 32 bytes. Create one with `openssl rand -out FILE 32`.",
+               must have at least 32 bytes. Create one with `openssl rand -out FILE 32`. Every byte counts, including \
+               a final line end. A memory file (-e) is not encrypted, and is refused unless it is in memory.",
         ..text!("FILE", storage_key_file)
     },
     Setting {

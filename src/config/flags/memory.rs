@@ -142,10 +142,10 @@ pub(super) const MEMORY: &[Setting] = &[
         name: "memory-file",
         short: Some('e'),
         help: "Enable warm restart by keeping the items in this file. Put the file on tmpfs or a DAX file system, \
-               because a regular file system would write every change to disk. A clean shutdown also writes FILE.meta. \
-               If FILE.meta is missing or does not match the settings, larderd starts with an empty cache and logs the \
-               reason. \
-               If the file system is smaller than -m, items are evicted when it is full.",
+               because a regular file system would write every change to disk. With --ext-key-file, it must be in \
+               memory, which rules out DAX. A clean shutdown also writes FILE.meta. If FILE.meta is missing or does \
+               not match the settings, larderd starts with an empty cache and logs the reason. --check-config warns of \
+               such settings. If the file system is smaller than -m, items are evicted when it is full.",
         stat: stat_or("memory_file", "(null)"),
         ..text!("FILE", memory_file)
     },

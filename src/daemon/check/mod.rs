@@ -6,7 +6,7 @@
 //!
 //! Some results depend on how larderd is started, because a systemd unit sets the user, the limits and the
 //! capabilities, and creates directories. Those results are caveats: they are logged as warnings and leave the exit
-//! code at 0, but the configuration is not reported as valid.
+//! code at 0, but the configuration is not reported as valid. Emptying the memory file is a caveat too.
 //!
 //! Start reading at `run`. `paths.rs` checks files and directories, and `report.rs` collects the results.
 //! `pending.rs` has the part of the check that a reload runs.
@@ -46,7 +46,7 @@ pub(super) fn run(
         check_pair(config, &mut report);
     }
     report.require(Server::check(config));
-    report.require(Server::check_memory_is_volatile(config));
+    check_memory_file(loaded, &mut report);
     if let Some(warning) = Authenticator::replication_warning(config) {
         report.caveat("--replication-user", warning);
     }
@@ -112,6 +112,28 @@ fn check_listeners(config: &Config, report: &mut CheckReport) {
             "port {port}: needs root, CAP_NET_BIND_SERVICE or socket activation, and this user is not root"
         );
         report.caveat(&format!("port {port}"), warning);
+    }
+}
+
+fn check_memory_file(loaded: &LoadedConfig, report: &mut CheckReport) {
+    let config = &loaded.config;
+    report.require(Server::check_memory_is_volatile(config));
+    let config_file = (0..flags::all().count()).find_map(|index| match loaded.source(index) {
+        SettingSource::File { path, .. } => Some(path.as_path()),
+        _ => None,
+    });
+    match Server::check_kept_items(config, config_file) {
+        Ok(None) => {}
+        Ok(Some(cause)) => {
+            let option = if config.keep_memory {
+                "--keep-memory"
+            } else {
+                "-e"
+            };
+            let warning = format!("{option}: the next start would empty the memory file: {cause}");
+            report.caveat(option, warning);
+        }
+        Err(error) => report.errors.push(error.to_string()),
     }
 }
 

@@ -67,6 +67,7 @@ pub(in crate::daemon) fn check_new_files(
     }
     missing.dedup();
     report.errors.append(&mut missing);
+    report.require(Server::check_memory_is_volatile(new));
     check_new_outputs(running, new, was_root, keeps_user, &mut report);
     report.errors
 }
