@@ -79,25 +79,44 @@ pub(super) fn is_nameable(key: &[u8]) -> bool {
     key.len() <= BASE64_SIZE_MAX || is_key(key)
 }
 
-/// Parses a key prefix, also in the form of [`shown`]. Rejects a trailing `*`, which users of other caches add out of
-/// habit.
+/// The start of keys. Unlike a [`Key`], it may be empty or have spaces.
+#[derive(Clone, Debug)]
+pub(super) struct Prefix(Vec<u8>);
+
+impl Deref for Prefix {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Prefix {
+    /// Parses a prefix, also in the form that tables show. Rejects a trailing `*`, which users of other caches add out
+    /// of habit.
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        if let Some(prefix) = parse_key_text(text.as_bytes())
+            && text.starts_with(BASE64_MARK)
+            && !prefix.is_empty()
+        {
+            return Ok(Self(prefix.into_owned()));
+        }
+        match text.strip_suffix('*') {
+            Some(prefix) => Err(format!("no star is needed: use `--prefix {prefix}`")),
+            None => Ok(Self(text.into())),
+        }
+    }
+}
+
+/// Parses a [`Prefix`] that is text.
 pub(super) fn key_prefix(text: &str) -> Result<String, String> {
-    if text.starts_with(BASE64_MARK)
-        && let Some(prefix) = parse_key_text(text.as_bytes())
-        && shown(&prefix) == text
-        && let Ok(prefix) = String::from_utf8(prefix.into_owned())
-    {
-        return Ok(prefix);
-    }
-    match text.strip_suffix('*') {
-        Some(prefix) => Err(format!("no star is needed: use `--prefix {prefix}`")),
-        None => Ok(text.to_owned()),
-    }
+    String::from_utf8(Prefix::parse(text)?.0).map_err(|_| "expected a prefix in UTF-8".to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::key_text::prefix_text;
 
     #[test]
     fn printed_keys_can_be_parsed() {
@@ -129,9 +148,17 @@ mod tests {
 
     #[test]
     fn a_printed_prefix_can_be_parsed_and_never_becomes_empty() {
-        for prefix in ["user:", "a\u{200b}:", "base64:"] {
-            assert_eq!(key_prefix(&shown(prefix.as_bytes())).as_deref(), Ok(prefix));
+        for prefix in [
+            &b"user:"[..],
+            "a\u{200b}:".as_bytes(),
+            b"base64:",
+            b" a:",
+            b"\xff:",
+            b"a*",
+        ] {
+            let text = prefix_text(prefix, key_word);
+            assert_eq!(Prefix::parse(&text).as_deref(), Ok(prefix));
         }
-        assert_eq!(key_prefix("base64:").as_deref(), Ok("base64:"));
+        assert_eq!(Prefix::parse("base64:").as_deref(), Ok(&b"base64:"[..]));
     }
 }

@@ -101,7 +101,7 @@ pub(crate) const SLOW_LOG: List = List {
     id: "slow",
     title: "Slow log",
     about: "Each entry is a request batch: the requests that were read from a connection at once, and their replies. Command and key are \
-            those of the first request. The setting slow_log_us is the threshold in microseconds; 0 disables the log.",
+            those of the first request. A large request can take several batches. The setting slow_log_us is the threshold in microseconds; 0 disables the log.",
     empty: "No slow requests.",
     summary: |report, shown| {
         let all = report.number("slow_turns");
@@ -156,6 +156,8 @@ pub(crate) const HOT_KEYS: List = List {
     columns: columns! {
         "key" "Key" "sorted by request rate";
         "prefix" "Prefix" "the part of the key before the delimiter (-D)";
+        "delimiter" "" "last character of the prefix, which tables append";
+        "remainder" "" "yes if longer prefixes of its keys have their own rows";
         "requests_per_s" "Requests/s" "requests of any kind";
         "share_percent" "Share" "share of all requests";
         "hits_per_s" "Hits/s" "reads that found a value";
@@ -171,7 +173,7 @@ pub(crate) const HOT_KEYS: List = List {
 pub(crate) const HOT_PREFIXES: List = List {
     id: "hot-prefixes",
     title: "Hot prefixes",
-    about: "Keys grouped by the part before the delimiter (-D). A prefix with a share above 80 % is broken down further.",
+    about: "Keys grouped by the part up to the delimiter (-D). A prefix with a share above 80 % is broken down further.",
     empty: "No prefixes.",
     summary: LIST.summary,
     ..HOT_KEYS
@@ -244,8 +246,8 @@ pub(crate) const WORKERS: List = List {
         "busy_percent_1m" "CPU 1 min" "share of one core over the last minute";
         "requests_per_s_10s" "Requests/s" "over the last 10 seconds; a multiget counts as one";
         "curr_connections" "Connections" "currently open connections";
-        "bytes_read" "Received" "bytes received since startup";
-        "bytes_written" "Sent" "bytes sent since startup";
+        "bytes_read" "Received" "bytes received since startup or the last stats reset";
+        "bytes_written" "Sent" "bytes sent since startup or the last stats reset";
         "requests_per_turn" "Requests/batch" "mean number of requests in a batch, which is the pipeline depth";
         "turns_per_pass" "Batches/loop" "request batches per event loop iteration; a high value means that clients are queueing";
         "conn_yields" "Yields" "request batches cut short by the request limit (-R)";
@@ -365,7 +367,7 @@ pub(crate) const SIZES: List = List {
 pub(crate) const PREFIX_MEMORY: List = List {
     id: "prefix-memory",
     title: "Memory by key prefix",
-    about: "Keys grouped by the part before the delimiter (-D). A prefix with a share above 80 % is broken down further.",
+    about: "Keys grouped by the part up to the delimiter (-D). A prefix with a share above 80 % is broken down further.",
     empty: "No items.",
     summary: |report, _| match (report.number("sampled_items"), report.number("replicas")) {
         (0, 0) => String::new(),
@@ -382,6 +384,8 @@ pub(crate) const PREFIX_MEMORY: List = List {
     },
     columns: columns! {
         "prefix" "Prefix" "empty for keys without a delimiter";
+        "delimiter" "" "last character of the prefix, which tables append";
+        "remainder" "" "yes if longer prefixes of its keys have their own rows";
         "memory_percent" "Share" "share of all item memory";
         "memory_bytes" "Memory" "memory used by its items";
         "items" "Items" "number of items";
@@ -461,20 +465,33 @@ fn replication_problem(report: &Report) -> Option<String> {
     Some(format!(" {problem}: see `larder doctor`."))
 }
 
+/// Says where the clients of a pair are. Without the status of its peer, a node knows only its own requests.
+fn pair_traffic(report: &Report) -> String {
+    let knows_both = ["primary", "standby"]
+        .iter()
+        .all(|role| report.get(&format!("member:{role}:serving")).is_some());
+    let role = report.word("pair_serving");
+    let idle_s = report.number(&format!("member:{role}:idle_s"));
+    let idle = duration_s(idle_s);
+    match (role, idle_s, knows_both) {
+        ("none", _, true) => "No client has sent a request yet.".to_owned(),
+        ("none", _, false) => {
+            "This node has had no client request. Whether its peer has had any is unknown."
+                .to_owned()
+        }
+        (_, 0..3, _) => format!("The {role} is serving clients."),
+        (_, _, true) => format!("The last client request went to the {role}, {idle} ago."),
+        (_, _, false) => format!(
+            "This node had its last client request {idle} ago. Whether its peer has had any since is unknown."
+        ),
+    }
+}
+
 pub(crate) const PAIR: List = List {
     id: "cluster",
     title: "Pair",
     summary: |report, _| {
-        let serving = match report.word("pair_serving") {
-            "none" => "No client has sent a request yet.".to_owned(),
-            role => match report.number(&format!("member:{role}:idle_s")) {
-                0..3 => format!("The {role} is serving clients."),
-                idle_s => format!(
-                    "The last client request went to the {role}, {} ago.",
-                    duration_s(idle_s)
-                ),
-            },
-        };
+        let serving = pair_traffic(report);
         match report.get("pair_error") {
             Some(error) => {
                 let peer = report.word("pair_peer");
@@ -519,8 +536,8 @@ pub(crate) const SLAB_CLASSES: List = List {
         "memory_bytes" "Memory" "size of the class's pages";
         "used_percent" "Chunks used" "share of chunks that hold an item";
         "age" "Oldest item" "time since its last access";
-        "get_hits" "Hits" "since startup";
-        "evicted" "Evictions" "since startup";
+        "get_hits" "Hits" "since startup or the last stats reset";
+        "evicted" "Evictions" "since startup or the last stats reset";
     },
     ..LIST
 };
@@ -562,7 +579,7 @@ pub(crate) const GRACE: List = List {
 
 pub(crate) const STAMPEDE_COUNTERS: List = List {
     id: "stampedes",
-    title: "Stampede protection since startup",
+    title: "Stampede protection",
     columns: columns! {
         "name" "Event" "what happened";
         "count" "Count" "since startup or the last stats reset";
@@ -580,8 +597,8 @@ pub(crate) const FLASH: List = List {
         "extstore_limit_maxbytes" "Limit" "size of the files";
         "extstore_pages_used" "Pages" "pages that hold values";
         "extstore_pages_free" "Free pages" "pages that hold no values";
-        "extstore_objects_read" "Reads" "since startup";
-        "extstore_objects_written" "Writes" "since startup";
+        "extstore_objects_read" "Reads" "since startup or the last stats reset";
+        "extstore_objects_written" "Writes" "since startup or the last stats reset";
         "extstore_write_errors" "Write errors" "failed writes, whose values remained in memory";
         "badcrc_from_extstore" "Read errors" "failed reads, whose values were lost";
     },
@@ -645,3 +662,37 @@ pub(crate) const ITEM: List = List {
     },
     ..LIST
 };
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::util::key_text::key_label;
+
+    fn report(lines: &[(&str, &str)]) -> Report {
+        let pair = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+        Report(lines.iter().map(pair).collect())
+    }
+
+    #[test]
+    fn a_node_does_not_speak_for_a_peer_whose_status_it_lacks() {
+        for (serving, with_peer) in [("none", "No client has"), ("standby", "The last client")] {
+            let mut report = report(&[
+                ("pair_serving", serving),
+                ("member:standby:serving", "no"),
+                ("member:standby:idle_s", "90"),
+            ]);
+            assert!(pair_traffic(&report).ends_with("is unknown."));
+            report.add("member:primary:serving", "no");
+            assert!(pair_traffic(&report).starts_with(with_peer));
+        }
+    }
+
+    #[test]
+    fn the_column_of_dashboards_needs_a_link() {
+        for (url, is_shown) in [("", false), ("http://a:9150/", true)] {
+            let report = report(&[("node:0:admin", ""), ("node:1:admin", url)]);
+            let table = CLUSTER.table(&report.rows("node"), 0, key_label);
+            assert_eq!(!table.columns.is_empty(), is_shown);
+        }
+    }
+}

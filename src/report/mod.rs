@@ -17,6 +17,8 @@ pub(crate) mod units;
 
 use figures::{FigureKind, Report, ReportRow};
 
+use crate::util::key_text::KeyFormat;
+
 /// Placeholder for a missing value.
 const NONE: &str = "-";
 
@@ -78,7 +80,7 @@ impl Cell {
 
 impl List {
     /// Formats the rows as a table. `now` is the current Unix time.
-    pub(crate) fn table<'a>(&self, rows: &[ReportRow<'a>], now: i64) -> Table {
+    pub(crate) fn table<'a>(&self, rows: &[ReportRow<'a>], now: i64, keys: KeyFormat) -> Table {
         let empty_rows = rows.iter().map(|row| TableRow {
             id: row.id.to_owned(),
             cells: Vec::new(),
@@ -92,12 +94,25 @@ impl List {
             let kind = FigureKind::of(definition.figure);
             let is_id = name == self.row;
             let value = |row: &ReportRow<'a>| if is_id { Some(row.id) } else { row.get(name) };
-            if !rows.is_empty() && rows.iter().all(|row| value(row).is_none()) {
+            // Only some sources of the node list know the addresses of the dashboards.
+            let is_absent =
+                |row| value(row).is_none_or(|it| kind == FigureKind::Link && it.is_empty());
+            if !rows.is_empty() && rows.iter().all(is_absent) {
                 continue;
             }
-            let cells = rows.iter().map(value).map(|value| Cell {
-                text: value.and_then(|value| kind.text(value, now)),
-                number: value.and_then(|value| kind.number(value, now)),
+            let text = |row: &ReportRow<'a>| match (kind, value(row)?) {
+                (FigureKind::Prefix, _) if row.get("delimiter").is_some() => {
+                    Some(row.prefix_text(keys))
+                }
+                (_, "") => None,
+                (FigureKind::Key | FigureKind::Prefix, _) => {
+                    Some(keys(&row.bytes(name)).into_owned())
+                }
+                (_, value) => kind.text(value, now),
+            };
+            let cells = rows.iter().map(|row| Cell {
+                text: text(row),
+                number: value(row).and_then(|value| kind.number(value, now)),
             });
             let cells: Vec<Cell> = cells.collect();
             let are_numbers = cells

@@ -1,8 +1,10 @@
-//! Key prefixes: groups keys by the part before the delimiter (`-D`), and splits a group that dominates the total.
+//! Key prefixes: groups keys by the part up to the delimiter (`-D`), and splits a group that dominates the total.
 //!
-//! Many applications start all keys with the same word, such as Django's `KEY_PREFIX`. `shop` would then be the only
-//! group, so it is split into `shop:1:product`, `shop:1:views`, and so on. After the first delimiter, `:`, `.` and `/`
-//! also separate parts. Reports give the subtotal of `shop` beside the list, so that the rows count each key once.
+//! A prefix includes the delimiter that ends it, so a group has exactly the keys that begin with its name.
+//!
+//! Many applications start all keys with the same word, such as Django's `KEY_PREFIX`. `shop:` would then be the only
+//! group, so it is split into `shop:1:product:`, `shop:1:views.`, and so on. After the first delimiter, `:`, `.` and
+//! `/` also end parts. Reports give the subtotal of `shop:` beside the list, so that the rows count each key once.
 //!
 //! Longer prefixes are counted only while their parent group has more than half of the total, so other keys cost no
 //! extra work.
@@ -41,7 +43,16 @@ pub fn count_prefixes(key: &[u8], delimiter: u8, total: u64, mut count: impl FnM
 pub(crate) fn prefix_sizes(key: &[u8], delimiter: u8) -> impl Iterator<Item = usize> {
     let first = memchr(delimiter, key).unwrap_or(key.len());
     let is_end = move |byte: u8| byte == delimiter || matches!(byte, b':' | b'.' | b'/');
-    (first..key.len()).filter(move |&at| is_end(key[at]))
+    (first + 1..=key.len()).filter(move |&size| is_end(key[size - 1]))
+}
+
+/// Separates a prefix from the delimiter that ends it. Both are empty for the group of keys without a delimiter.
+pub(crate) fn split_delimiter(prefix: &[u8]) -> (&[u8], &[u8]) {
+    prefix.split_at(prefix.len().saturating_sub(1))
+}
+
+pub(crate) fn is_top_level(prefix: &[u8], delimiter: u8) -> bool {
+    !split_delimiter(prefix).0.contains(&delimiter)
 }
 
 /// Whether a group takes part in a split. Of the others, only those at the top level get a row.
@@ -57,10 +68,10 @@ pub fn split_groups<T: GroupTotal>(groups: &mut HashMap<Box<[u8]>, T>, delimiter
         if is_large(group, total) {
             counted.insert(prefix.clone(), group.clone());
         }
-        is_large(group, total) || !prefix.contains(&delimiter)
+        is_large(group, total) || is_top_level(prefix, delimiter)
     });
     for (prefix, part) in &counted {
-        let Some(size) = prefix_sizes(prefix, delimiter).last() else {
+        let Some(size) = prefix_sizes(split_delimiter(prefix).0, delimiter).last() else {
             continue;
         };
         let parent = &prefix[..size];
@@ -83,7 +94,7 @@ pub(crate) fn split_with_subtotal<T: GroupTotal>(
 ) -> Option<(Box<[u8]>, T)> {
     let dominant = groups
         .iter()
-        .find(|(prefix, group)| is_dominant(*group, total) && !prefix.contains(&delimiter))
+        .find(|(prefix, group)| is_dominant(*group, total) && is_top_level(prefix, delimiter))
         .map(|(prefix, group)| (prefix.clone(), group.clone()));
     split_groups(groups, delimiter, total);
     let (prefix, subtotal) = dominant?;
@@ -146,8 +157,8 @@ mod tests {
     #[test]
     fn only_a_group_with_more_than_four_fifths_is_split() {
         for (others, expected) in [
-            (19, &[("shop:a", 50), ("shop:b", 31), ("page", 19)][..]),
-            (20, &[("shop", 80), ("page", 20)]),
+            (19, &[("shop:a:", 50), ("shop:b:", 31), ("page:", 19)][..]),
+            (20, &[("shop:", 80), ("page:", 20)]),
         ] {
             let key = |number| match number {
                 0..50 => format!("shop:a:{number}"),
@@ -162,20 +173,27 @@ mod tests {
     }
 
     #[test]
+    fn parts_with_different_delimiters_are_different_groups() {
+        let keys = (0..90).map(|id| format!("shop:page{}{id}", [":", ":", "."][id % 3]));
+        let expected = [("shop:page:".to_owned(), 60), ("shop:page.".to_owned(), 30)];
+        assert_eq!(groups(keys), expected);
+    }
+
+    #[test]
     fn ids_stay_in_the_group_above_them() {
         let users = (0..1000).map(|id| format!("user:{id}:name"));
-        assert_eq!(groups(users), [("user".to_owned(), 1000)]);
+        assert_eq!(groups(users), [("user:".to_owned(), 1000)]);
         // Keys of Django's cache for web pages, with no KEY_PREFIX set.
         let view = ":1:views.decorators.cache.cache_page";
         let pages = (0..1000).map(|id| format!("{view}..GET.{id}.{id}.en-us.UTC"));
-        assert_eq!(groups(pages), [(format!("{view}..GET"), 1000)]);
+        assert_eq!(groups(pages), [(format!("{view}..GET."), 1000)]);
     }
 
     #[test]
     fn a_prefix_without_parts_needs_no_subtotal() {
         let (mut found, total) = counted((0..1000).map(|id| format!("user:{id}:name")));
         assert!(split_with_subtotal(&mut found, b':', total).is_none());
-        assert_eq!(found[&b"user"[..]].0, 1000);
+        assert_eq!(found[&b"user:"[..]].0, 1000);
     }
 
     #[test]
@@ -187,8 +205,8 @@ mod tests {
         };
         let (mut found, total) = counted((0..1000).map(key));
         let (prefix, subtotal) = split_with_subtotal(&mut found, b':', total).unwrap();
-        assert_eq!((&*prefix, subtotal.0), (&b"shop"[..], 1000));
-        let counts = ["shop:page", "shop:*", "shop"].map(|name| found[name.as_bytes()].0);
+        assert_eq!((&*prefix, subtotal.0), (&b"shop:"[..], 1000));
+        let counts = ["shop:page:", "shop:*:", "shop:"].map(|name| found[name.as_bytes()].0);
         assert_eq!((counts, found.len()), ([500, 400, 100], 3));
     }
 
@@ -199,7 +217,7 @@ mod tests {
             1..5 => format!("shop:cart/{number}"),
             _ => format!("shop:page.{number}"),
         };
-        let expected = [("shop:page", 500), ("shop:cart", 400), ("shop", 100)];
+        let expected = [("shop:page.", 500), ("shop:cart/", 400), ("shop:", 100)];
         let expected = expected.map(|(name, count)| (name.to_owned(), count));
         assert_eq!(groups((0..1000).map(key)), expected);
     }

@@ -191,7 +191,7 @@ fn reports_on_keys_are_merged_and_cluster_nodes_has_the_load_of_all() {
     assert_eq!(cell(&hot, "everywhere", 4), "+2");
     assert_eq!(cell(&hot, "user:1", 3), shards.names[1]);
     assert_eq!(cell(&merged(&["bigkeys"]), "user:2", 4), shards.names[2]);
-    assert_eq!(cell(&merged(&["size", "--by-prefix"]), "user", 4), "3");
+    assert_eq!(cell(&merged(&["size", "--by-prefix"]), "user:", 4), "3");
     assert_eq!(merged(&["hotkeys", "--json"]).lines().count(), 3);
 
     let has_all_loads = || {

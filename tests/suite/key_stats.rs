@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixListener;
 use std::thread;
 
+use base64ct::{Base64, Encoding};
+
 use crate::admin::{admin_address, get, json, request, scrape, start, table};
 use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::{huge_page_allowance, settled_size};
@@ -141,7 +143,7 @@ fn rows_by_prefix_count_each_key_once_and_the_subtotal_is_beside_them() {
         assert_eq!(report["subtotal"][amount], 90);
     }
     let text = larder_ok(&name, &["hotkeys"]);
-    assert!(text.ends_with("prefix `shop`: 90.0 %\n"), "{text}");
+    assert!(text.ends_with("prefix `shop:`: 90.0 %\n"), "{text}");
 
     let hot = larder_json(&name, &["hotkeys", "--limit", "1"]);
     let rows = hot["prefixes"].as_array().expect("rows");
@@ -154,7 +156,44 @@ fn rows_by_prefix_count_each_key_once_and_the_subtotal_is_beside_them() {
     for section in ["hot-prefixes", "prefix-memory"] {
         let rows = table(&page, section);
         let listed: BTreeSet<_> = rows.iter().map(|row| row[0].as_str()).collect();
-        assert_eq!(listed, names.into(), "{section}");
+        let shown = ["(rest of shop:)", "shop:page:", "shop:cart:", "blog:"];
+        assert_eq!(listed, shown.into(), "{section}");
+    }
+}
+
+#[test]
+fn a_prefix_from_a_table_of_the_terminal_selects_the_items_of_its_row() {
+    for delimiter in [":", "*"] {
+        let (server, _) = start(&["-t1", "-o", "hot_key_sample=1", "-D", delimiter]);
+        let name = server.address().to_string();
+        let names: [&[u8]; 8] = [
+            b"a",
+            b"ab",
+            b"a b",
+            b"a bc",
+            b" a",
+            b"\xff",
+            b"\xff\xff",
+            b"",
+        ];
+        for table in [&["size", "--by-prefix"][..], &["hotkeys"]] {
+            for start in names {
+                let key = [start, delimiter.as_bytes(), b"1"].concat();
+                let key = format!("base64:{}", Base64::encode_string(&key));
+                larder_ok(&name, &["set", &key, "v"]);
+            }
+            let text = larder_ok(&name, table);
+            let (_, rows) = text.split_once("PREFIX\n").expect(&text);
+            let rows = rows.lines().take(names.len());
+            for (index, prefix) in rows.filter_map(|row| row.rsplit("  ").next()).enumerate() {
+                let listed = larder_ok(&name, &["keys", "--prefix", prefix]);
+                assert_eq!(listed.lines().count(), 1, "{prefix}: {listed}");
+                larder_ok(&name, &["flush", "--prefix", prefix]);
+                let left = larder_ok(&name, &["keys"]).lines().count();
+                assert_eq!(left, names.len() - 1 - index, "{prefix}");
+            }
+            assert_eq!(larder_ok(&name, &["keys"]), "", "{text}");
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::fmt::{self, Display, Formatter, Write};
 
 use crate::report::figures::{FigureKind, Report, ReportRow};
 use crate::report::{Cell, List, Table, TableColumn};
+use crate::util::key_text::key_label;
 
 /// Text, escaped for HTML content and quoted attributes.
 pub(super) struct Escaped<'t>(pub(super) &'t str);
@@ -82,7 +83,7 @@ impl Section {
             drawing: String::new(),
             can_close: false,
             memory_rows: Vec::new(),
-            table: list.table(rows, now_unix_s),
+            table: list.table(rows, now_unix_s, key_label),
         }
     }
 }

@@ -9,6 +9,9 @@ use unicode_properties::{GeneralCategory, UnicodeGeneralCategory};
 /// Prefix of keys in base64.
 pub const BASE64_MARK: &str = "base64:";
 
+/// [`key_word`] or [`key_label`].
+pub type KeyFormat = fn(&[u8]) -> Cow<'_, str>;
+
 /// The key itself if it is text, otherwise its bytes in base64 after [`BASE64_MARK`].
 pub fn key_text(key: &[u8]) -> Cow<'_, str> {
     text_or_base64(key, is_invisible)
@@ -16,7 +19,31 @@ pub fn key_text(key: &[u8]) -> Cow<'_, str> {
 
 /// Like [`key_text`], but also encodes keys with spaces, so that the result is a single command argument.
 pub fn key_word(key: &[u8]) -> Cow<'_, str> {
-    text_or_base64(key, |one| is_invisible(one) || one == ' ')
+    text_or_base64(key, |one| is_invisible(one) || one.is_whitespace())
+}
+
+/// Like [`key_text`], but also encodes keys whose spaces would change if a reader copied them from a page: all but
+/// single spaces between other characters.
+pub fn key_label(key: &[u8]) -> Cow<'_, str> {
+    if key.split(|byte| *byte == b' ').any(<[u8]>::is_empty) {
+        return key_word(key);
+    }
+    text_or_base64(key, |one| {
+        is_invisible(one) || one.is_whitespace() && one != ' '
+    })
+}
+
+/// Formats a key prefix with `format`. A trailing star is encoded, because commands take it for a mistaken wildcard.
+pub fn prefix_text(prefix: &[u8], format: KeyFormat) -> Cow<'_, str> {
+    if prefix.ends_with(b"*") {
+        return base64_text(prefix).into();
+    }
+    format(prefix)
+}
+
+/// The form that [`parse_key_text`] reads for any bytes.
+pub fn base64_text(bytes: &[u8]) -> String {
+    format!("{BASE64_MARK}{}", Base64::encode_string(bytes))
 }
 
 /// Like [`key_text`], but allows line breaks, tabs and the format characters that prose and emoji contain.
@@ -60,7 +87,7 @@ pub fn escape_json(json: String) -> String {
 fn text_or_base64(bytes: &[u8], is_refused: fn(char) -> bool) -> Cow<'_, str> {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.contains(is_refused) && !text.starts_with(BASE64_MARK) => text.into(),
-        _ => format!("{BASE64_MARK}{}", Base64::encode_string(bytes)).into(),
+        _ => base64_text(bytes).into(),
     }
 }
 
@@ -118,6 +145,17 @@ mod tests {
         assert_eq!(parse_key_text(b"base64:x"), None);
         assert_eq!(value_text(b"a\r\n\tb"), "a\r\n\tb");
         assert_eq!(value_text(b"\0"), "base64:AA==");
+    }
+
+    #[test]
+    fn a_label_shows_only_spaces_that_can_be_copied() {
+        assert_eq!(key_label(b"big one: 1"), "big one: 1");
+        assert_eq!(key_label(b""), "");
+        for key in [" a", "a ", "a  b", " ", "a\u{a0}b", "a\u{3000}"] {
+            for format in [key_label, key_word] {
+                assert_eq!(format(key.as_bytes()), base64_text(key.as_bytes()));
+            }
+        }
     }
 
     #[test]

@@ -11,9 +11,9 @@ use serde_json::json;
 
 use crate::client::connection::requests::FetchedItem;
 use crate::client::connection::server_clock::unix_now;
-use crate::client::key::{Key, key_prefix, shown, with_bytes};
+use crate::client::key::{Key, Prefix, is_nameable, shown, with_bytes};
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult};
-use crate::protocol::client::{StorageCommand, is_key};
+use crate::protocol::client::StorageCommand;
 use crate::report::units::parse_duration;
 use crate::time::RELATIVE_EXPIRY_MAX_S;
 
@@ -90,8 +90,8 @@ pub(crate) struct Count {
 #[derive(Args)]
 pub(crate) struct Flush {
     /// Only items whose key begins with this text, without asking for confirmation
-    #[arg(long, value_name = "TEXT", value_parser = key_prefix)]
-    prefix: Option<String>,
+    #[arg(long, value_name = "TEXT", value_parser = Prefix::parse)]
+    prefix: Option<Prefix>,
     /// Delay in seconds; with several servers, stagger them by this much
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = whole_seconds)]
     delay: u32,
@@ -319,9 +319,9 @@ pub(crate) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
     let nodes = context.nodes()?;
     let names: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     let prefix = options.prefix.as_deref();
-    if prefix.is_some_and(|prefix| !is_key(prefix.as_bytes())) {
+    if prefix.is_some_and(|prefix| prefix.is_empty() || !is_nameable(prefix)) {
         return Err(ClientError::usage(
-            "a prefix has 1 to 250 bytes and no spaces",
+            "a prefix has 1 to 250 bytes, or at most 186 if it has spaces or control characters",
         ));
     }
     if prefix.is_none() && !options.yes && !ask_confirmation(context, &names.join(", "))? {
@@ -334,17 +334,17 @@ pub(crate) fn flush(context: &CliContext, options: &Flush) -> ClientResult<()> {
         let exptime = u32::try_from(exptime(delay_s)).unwrap_or(u32::MAX);
         match prefix {
             None => connection.flush(exptime)?,
-            Some(prefix) => connection.flush_prefix(prefix.as_bytes(), exptime)?,
+            Some(prefix) => connection.flush_prefix(prefix, exptime)?,
         }
         let mut json = json!({ "flushed": true, "delay_s": delay_s });
         delay_s = delay_s.saturating_add(options.delay);
         let text = match prefix {
             _ if !context.is_terminal() => String::new(),
             None => "all items deleted\n".to_owned(),
-            Some(prefix) => format!("all items of {} deleted\n", shown(prefix.as_bytes())),
+            Some(prefix) => format!("all items of {} deleted\n", shown(prefix)),
         };
         if let Some(prefix) = prefix {
-            json["prefix"] = json!(prefix);
+            json = with_bytes("prefix", prefix, json);
         }
         Ok((text, json))
     })?;

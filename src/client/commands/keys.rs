@@ -10,7 +10,7 @@ use crate::client::connection::key_listing::KeyListing;
 use crate::client::connection::passive_read::PassiveRead;
 use crate::client::connection::reply_error;
 use crate::client::connection::server_clock::unix_now;
-use crate::client::key::{Key, key_prefix, shown, with_bytes};
+use crate::client::key::{Key, Prefix, shown, with_bytes};
 use crate::client::key_file::KeyTextFile;
 use crate::client::{CliContext, ClientConnection, ClientError, ClientResult, json_line};
 use crate::protocol::client::archive::ListedItem;
@@ -27,8 +27,8 @@ const OUTPUT_SIZE: usize = 32 << 10;
 #[derive(Args)]
 pub(crate) struct KeysArgs {
     /// Only keys with this prefix
-    #[arg(long, value_name = "TEXT", value_parser = key_prefix)]
-    prefix: Option<String>,
+    #[arg(long, value_name = "TEXT", value_parser = Prefix::parse)]
+    prefix: Option<Prefix>,
     /// Stop after this many keys
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
@@ -60,7 +60,7 @@ pub(crate) fn keys(context: &CliContext, options: &KeysArgs) -> ClientResult<()>
                 let count = units::count(examined);
                 context.progress.show(format!("{count} keys examined"));
             }
-            if !item.key.starts_with(prefix.as_bytes()) {
+            if !item.key.starts_with(prefix) {
                 continue;
             }
             left -= 1;

@@ -433,7 +433,7 @@ Examples:
   larder doctor --silence access
   larder doctor --json")]
     Doctor(diagnosis::DoctorArgs),
-    /// Change the memory limit, or a setting of the LRU or the slabs
+    /// Change the memory limit, the log level, or a setting of the LRU or the slabs
     #[command(after_help = "\
 The change lasts until the server restarts. To make it permanent, edit the configuration file.
 

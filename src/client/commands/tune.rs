@@ -9,7 +9,7 @@ use crate::protocol::client::{Reply, is_key};
 #[derive(clap::Args)]
 pub(crate) struct Tune {
     /// Command of the memcached protocol
-    #[arg(value_parser = ["cache_memlimit", "lru", "lru_crawler", "slabs"])]
+    #[arg(value_parser = ["cache_memlimit", "lru", "lru_crawler", "slabs", "verbosity"])]
     command: String,
     /// Arguments of that command
     #[arg(required = true, allow_negative_numbers = true, value_parser = word)]

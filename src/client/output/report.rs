@@ -11,6 +11,7 @@ use crate::client::key::with_bytes;
 use crate::protocol::client::archive::decoded;
 use crate::report::figures::{FigureKind, Report, ReportRow, SUBTOTAL};
 use crate::report::{List, Table};
+use crate::util::key_text::key_word;
 
 /// Minimum width reserved for a key column. A longer key wraps onto the next line.
 const KEY_WIDTH: usize = 20;
@@ -36,7 +37,7 @@ pub(crate) fn with_subtotal(
 ) -> CommandOutput {
     if let Some(row) = report.subtotal() {
         let field = |name: &str| FigureKind::of(name).text(row.get(name)?, 0);
-        let prefix = field("prefix").unwrap_or_default();
+        let prefix = row.prefix_text(key_word);
         let share = field(share).unwrap_or_default();
         text += &format!("\nSubtotal of the prefix `{prefix}`: {share}\n");
         json[SUBTOTAL] = row_object(&row);
@@ -66,7 +67,11 @@ pub(crate) fn table_beginning_with(
     list: &List,
     rows: &[ReportRow<'_>],
 ) -> String {
-    let table = list.table(rows, i64::try_from(unix_now()).unwrap_or(i64::MAX));
+    let table = list.table(
+        rows,
+        i64::try_from(unix_now()).unwrap_or(i64::MAX),
+        key_word,
+    );
     text(&table, leading, terminal_width(io::stdout()))
 }
 
@@ -153,7 +158,7 @@ pub(crate) fn row_object(row: &ReportRow<'_>) -> Value {
                 object = with_bytes("key", &decoded(), object);
                 continue;
             }
-            "prefix" => json!(String::from_utf8_lossy(&decoded())),
+            "prefix" | "delimiter" => json!(String::from_utf8_lossy(&decoded())),
             // Always a string, even if the name consists of digits.
             "user" => json!(value),
             _ => match value.parse::<f64>() {
@@ -220,7 +225,7 @@ mod tests {
         let expected = "REQUESTS/S  SHARE  KEY\n\
                         \x20        -  9.5 %  base64:YSBi\n\
                         \x20    1,234      -  \u{e9}\n";
-        let table = lists::HOT_KEYS.table(&report.rows("key"), 0);
+        let table = lists::HOT_KEYS.table(&report.rows("key"), 0, key_word);
         assert_eq!(text(&table, &[], usize::MAX), expected);
     }
 
@@ -232,7 +237,7 @@ mod tests {
             ("1:requests", "7"),
             ("1:idle_s", "70"),
         ]);
-        let table = lists::CLIENTS.table(&report.rows(""), 0);
+        let table = lists::CLIENTS.table(&report.rows(""), 0, key_word);
         let expected = "ID  ADDRESS      USER\n\
                         \x201  127.0.0.1:5  -\n\
                         A wider terminal also shows REQUESTS, IDLE.\n";

@@ -14,6 +14,7 @@ use super::percent;
 use crate::diagnosis::fix::FixSetting::{Grace, NoFlushAll, SlabReassign, Wait};
 use crate::diagnosis::fix::{Fix, Goal, fix};
 use crate::diagnosis::metrics::hot_keys::KeyTraffic;
+use crate::diagnosis::metrics::table::KeyName;
 use crate::diagnosis::metrics::traffic::{KeyGroup, TrafficMetrics};
 use crate::diagnosis::{ServerMetrics, SlabClassMetrics};
 use crate::report::units::{self, count, duration_words, rounded};
@@ -161,9 +162,11 @@ pub(super) fn explain_prefix(
     }
     let cause = group.main_cause();
     explain_loss(metrics, traffic, group, cause)
+        .or_else(|| has_recent_flush_all(metrics).then(|| flush_all(metrics)))
         .or_else(|| explain_unstored(metrics, traffic, group, cause))
         // A prefix with few keys may have none in the sample.
         .or_else(|| past_dates(metrics, group.now.misses))
+        .or_else(|| overlapping_flush(metrics, group))
         .unwrap_or_else(|| unexplained(None))
 }
 
@@ -198,15 +201,31 @@ fn explain_loss(
         Some(MissCause::Expired) => {
             stopped_writer(group).or_else(|| Some(expiry(metrics, sampled)))
         }
-        Some(MissCause::NewKey | MissCause::Unwritten) => None,
-        // A prefix with few keys may have none in the sample, but a flush of the whole prefix is evidence enough.
-        None => {
-            let own = format!("{}:", group.prefix.as_ref()?);
-            let mut flushed = traffic.flushes.iter().filter_map(|it| it.prefix.as_deref());
-            let is_flushed = flushed.any(|prefix| own.starts_with(prefix));
-            is_flushed.then(|| flush_prefix(traffic, group))
+        // The sample can lack the flushed keys, or take them for absent ones. A flush of the whole prefix is evidence
+        // enough.
+        None | Some(MissCause::NewKey | MissCause::Unwritten) => {
+            let covers = |prefix: &KeyName| group.prefix_bytes().starts_with(prefix.bytes());
+            has_recent_flush_of(metrics, covers).then(|| flush_prefix(traffic, group))
         }
     }
+}
+
+/// Whether such a prefix was flushed in time to have caused the misses.
+fn has_recent_flush_of(metrics: &ServerMetrics, is_wanted: impl Fn(&KeyName) -> bool) -> bool {
+    let fall_s = metrics.trends.hit_ratio_drop.map_or(0, |fall| fall.since_s);
+    let mut flushes = metrics.traffic.iter().flat_map(|traffic| &traffic.flushes);
+    flushes.any(|it| {
+        it.prefix.as_ref().is_some_and(&is_wanted) && it.first_s + FLUSH_MARGIN_S >= fall_s
+    })
+}
+
+/// Blames a flush of some keys of `group`. That is weak evidence, but better than a guess.
+fn overlapping_flush(metrics: &ServerMetrics, group: &KeyGroup) -> Option<Explanation> {
+    let traffic = metrics.traffic.as_ref()?;
+    has_recent_flush_of(metrics, |prefix| group.overlaps(prefix)).then(|| Explanation {
+        kind: CauseKind::Uncertain,
+        ..flush_prefix(traffic, group)
+    })
 }
 
 /// Explains misses of keys that were never in the cache.
@@ -359,11 +378,13 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
     let prefix = metrics.missing_prefix.as_ref();
     let prefix = prefix.filter(|prefix| prefix.miss_percent >= 50.0);
     let crawler = additional_gets(metrics);
+    let flush = group.and_then(|group| overlapping_flush(metrics, group));
     // A prefix with almost no hits suggests that a deploy changed the keys. Check this before evictions, because
     // storing the new keys also makes a full cache evict.
     if let Some(prefix) = prefix.filter(|prefix| prefix.hit_percent < 5.0)
         && metrics.trends.hit_ratio_drop.is_some()
         && crawler.is_none()
+        && flush.is_none()
     {
         let share = rounded(prefix.miss_percent);
         let prefix = &prefix.prefix;
@@ -387,8 +408,8 @@ fn infer(metrics: &ServerMetrics, group: Option<&KeyGroup>) -> Explanation {
         let seen = format!("{share} % of the misses are for expired items{ttl}");
         return CauseKind::Invalidation.with(seen, EXPIRY_FIX);
     }
-    let prefix = prefix.map(|prefix| prefix.prefix.as_str());
-    let mut explanation = crawler.unwrap_or_else(|| unexplained(prefix));
+    let prefix = prefix.map(|prefix| &*prefix.prefix);
+    let mut explanation = crawler.or(flush).unwrap_or_else(|| unexplained(prefix));
     if group.is_some_and(|group| group.now.get_samples > 0 && group.now.sets == 0.0) {
         explanation.kind = CauseKind::AbsentKeys;
     }
@@ -429,19 +450,23 @@ fn startup(metrics: &ServerMetrics) -> Option<Explanation> {
     })
 }
 
-/// Blames `flush_all` if its timing fits.
-fn recent_flush(metrics: &ServerMetrics) -> Option<Explanation> {
+/// Whether the timing of a `flush_all` fits the misses.
+fn has_recent_flush_all(metrics: &ServerMetrics) -> bool {
     let flushes = &metrics.events[Flushes];
     let fall_s = metrics.trends.hit_ratio_drop.map(|fall| fall.since_s);
     let since_s = fall_s.unwrap_or(metrics.period_s) + FLUSH_MARGIN_S;
     // If the only recent flush came after the hit ratio dropped, that flush cannot have caused the drop.
     let is_late = |last_s| fall_s.is_some_and(|fall_s| last_s + FLUSH_MARGIN_S < fall_s);
-    let is_flushed = flushes
+    flushes
         .last_s
-        .is_some_and(|last_s| last_s <= since_s && (flushes.recent > 1 || !is_late(last_s)));
+        .is_some_and(|last_s| last_s <= since_s && (flushes.recent > 1 || !is_late(last_s)))
+}
+
+/// Blames a `flush_all` if its timing fits, or any flush if most misses have found a flushed item.
+fn recent_flush(metrics: &ServerMetrics) -> Option<Explanation> {
     let flushed = metrics.events[GetFlushed].recent;
     let is_most = flushed > 0 && 2 * flushed >= metrics.events[GetMisses].recent;
-    if is_flushed {
+    if has_recent_flush_all(metrics) {
         return Some(flush_all(metrics));
     }
     // `get_flushed` also counts the items of a prefix flush.

@@ -65,7 +65,7 @@ impl ReplyGrowth {
         let mean_size = |tally: &Tally| tally.read_bytes as f64 / tally.hits.max(1) as f64;
         let rows = traffic.prefixes.iter();
         let main_rows = rows.filter(|row| percent(row.recent.read_bytes) > 50.0);
-        let row = main_rows.max_by_key(|row| row.prefix.as_deref().map(str::len));
+        let row = main_rows.max_by_key(|row| row.prefix.as_ref().map(|it| it.bytes().len()));
         let row = row.unwrap_or(&traffic.total);
         let key = traffic.large_reads.top();
         let key =

@@ -28,6 +28,8 @@ stats_table! {
 
     struct HotPrefix {
         prefix: KeyName,
+        delimiter: KeyName,
+        is_remainder: Option<bool> = "remainder",
         rates: HotRates = "",
     }
 
@@ -56,7 +58,7 @@ impl KeyTraffic {
 /// Traffic for one key prefix during the last minute.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PrefixTraffic {
-    pub(crate) prefix: String,
+    pub(crate) prefix: KeyName,
     /// The prefix's share of all misses.
     pub(crate) miss_percent: f64,
     /// The hit ratio of gets with this prefix.
@@ -78,8 +80,9 @@ impl HotKeyStats {
         let rows = || self.prefixes.iter();
         let most = rows().max_by(|one, other| misses(one).total_cmp(&misses(other)))?;
         let hits = most.rates.hits_per_s;
-        (misses(most) > 0.0 && !most.prefix.is_empty()).then(|| PrefixTraffic {
-            prefix: most.prefix.to_string(),
+        let prefix = KeyName::new([most.prefix.bytes(), most.delimiter.bytes()].concat());
+        (misses(most) > 0.0 && !prefix.is_empty()).then(|| PrefixTraffic {
+            prefix,
             miss_percent: 100.0 * misses(most) / rows().map(misses).sum::<f64>(),
             hit_percent: 100.0 * hits / (hits + misses(most)),
         })

@@ -64,9 +64,12 @@ stats_table! {
 
 impl Trends {
     pub(crate) fn find(history: &History, now_unix_s: i64) -> Self {
-        let fall = history.hit_fall();
         let minute: Vec<&Point> = history.points(Span::Minute, 0).collect();
         let sum = |metric| minute.iter().map(|point| point.of(metric)).sum::<f64>();
+        // On an idle server, the latest gets can be hours old, and their hit ratio says nothing about now.
+        let minute_rate = sum(Gets) / minute.len().max(1) as f64;
+        let fall = history.hit_fall();
+        let fall = fall.filter(|fall| COLLAPSE_FACTOR * minute_rate >= fall.gets);
         let gets = Some(sum(Gets)).filter(|gets| *gets >= GROUP_GETS_MIN);
         Self {
             hit_ratio_drop: fall.map(|fall| HitRatioDrop {
@@ -177,6 +180,26 @@ mod tests {
             levels(&[(600, 100, 100), (40, 100, 92)]),
             Some((100.0, 92.0))
         );
+    }
+
+    #[test]
+    fn a_drop_ends_a_minute_after_its_traffic() {
+        let good = (120, 1000, 1000);
+        let burst = (10, 18_000, 0);
+        for (phases, has_drop) in [
+            (&[good, burst][..], true),
+            (&[good, burst, (30, 0, 0)], true),
+            (&[good, burst, (61, 0, 0)], false),
+            (&[good, burst, (400, 0, 0), (1, 3, 0)], false),
+            // A quiet server needs minutes to collect enough gets.
+            (&[(1500, 1, 1), (400, 1, 0)], true),
+        ] {
+            assert_eq!(
+                trends(phases).hit_ratio_drop.is_some(),
+                has_drop,
+                "{phases:?}"
+            );
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use crate::diagnosis::metrics::hot_keys::PrefixTraffic;
 use crate::diagnosis::metrics::recent::EventCounts;
 use crate::diagnosis::metrics::sizing::SizingMetrics;
+use crate::diagnosis::metrics::table::KeyName;
 use crate::diagnosis::metrics::trends::{HitRatioDrop, LoadSurge};
 use crate::diagnosis::{ServerMetrics, ServerSettings, SlabClassMetrics, examine};
 use crate::process_facts::ProcessInfo;
@@ -70,7 +71,7 @@ fn metrics(numbers: &[usize]) -> ServerMetrics {
         gets: numbers.one_of(&[100, 1000]) as f64,
     };
     let prefix = PrefixTraffic {
-        prefix: "v2".to_owned(),
+        prefix: KeyName::new("v2"),
         miss_percent: numbers.one_of(&[10, 90]) as f64,
         hit_percent: numbers.one_of(&[0, 50]) as f64,
     };

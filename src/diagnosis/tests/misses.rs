@@ -104,6 +104,64 @@ fn repeated_prefix_flushes_are_an_incident_and_a_single_one_is_not() {
     }
 }
 
+fn flush(metrics: &mut ServerMetrics, prefix: &str, age_s: u64) {
+    let flushes = PrefixFlushes {
+        prefix: Some(KeyName::new(prefix)),
+        count: 1,
+        first_s: age_s,
+        last_s: age_s,
+        client: String::new(),
+    };
+    traffic(metrics).flush_total = Some(flushes.clone());
+    traffic(metrics).flushes = vec![flushes];
+}
+
+#[test]
+fn a_flush_explains_misses_whose_keys_the_sample_lacks() {
+    let seen = |metrics: &ServerMetrics| find(metrics, "hits").unwrap().seen;
+    for (own, flushed, cause, is_named) in [
+        ("big one:", "big one:", None, true),
+        ("\u{1}a:", "\u{1}", None, true),
+        ("user:", "user:", Some(MissCause::NewKey), true),
+        ("user:", "user:", Some(MissCause::Unwritten), true),
+        ("user:", "user:42:", None, true),
+        ("user:", "user:42:", Some(MissCause::NewKey), false),
+        ("user:", "users:", None, false),
+    ] {
+        let mut metrics = server(99, 30, cause.unwrap_or(MissCause::NewKey));
+        let all = traffic(&mut metrics);
+        if cause.is_none() {
+            all.total.causes = Default::default();
+        }
+        all.prefixes[0] = KeyGroup {
+            prefix: Some(KeyName::new(own)),
+            ..all.total.clone()
+        };
+        flush(&mut metrics, flushed, 45);
+        assert_eq!(
+            seen(&metrics).contains("flush_prefix"),
+            is_named,
+            "{own} {flushed} {cause:?}"
+        );
+        // The hit ratio fell long before this flush.
+        metrics.trends.hit_ratio_drop.as_mut().unwrap().since_s = 200;
+        assert!(
+            !seen(&metrics).contains("flush_prefix"),
+            "{own} {flushed} {cause:?}"
+        );
+    }
+}
+
+#[test]
+fn misses_that_have_ended_are_a_note_without_a_cause() {
+    let mut metrics = server(5, 5, MissCause::Expired);
+    traffic(&mut metrics).prefixes.clear();
+    expect(&metrics, "hits", Warning, &["expired"]);
+    metrics.trends.minute_hit_percent = None;
+    metrics.trends.minute_misses = Some(0.0);
+    expect(&metrics, "hits", Note, &["hardly any gets"]);
+}
+
 #[test]
 fn evictions_name_the_writer_as_soon_as_they_do_harm() {
     for (now, check) in [(94, "evictions"), (85, "hits")] {

@@ -314,7 +314,7 @@ fn misses_have_the_cause_that_left_a_trace() {
     // Add the causes in order of increasing priority, so that each one overrides the previous ones.
     expect(&metrics, "the misses are unexplained", "check that TTLs");
     metrics.missing_prefix = Some(PrefixTraffic {
-        prefix: "v2".to_owned(),
+        prefix: KeyName::new("v2"),
         miss_percent: 98.0,
         hit_percent: 0.0,
     });
@@ -449,7 +449,7 @@ fn a_fall_of_the_hit_ratio_is_the_first_diagnosis() {
 #[test]
 fn additional_gets_for_missing_keys_are_no_deploy() {
     let prefix = PrefixTraffic {
-        prefix: "item".to_owned(),
+        prefix: KeyName::new("item"),
         miss_percent: 98.0,
         hit_percent: 0.0,
     };

@@ -110,6 +110,7 @@ pub fn first(input: &[u8], now: Now, with_cas: bool) -> Result<Request<'_>, Unde
         BinaryVerb::Flush => {
             let command = OtherCommand::Flush {
                 prefix: None,
+                is_base64: false,
                 exptime: head.exptime(),
             };
             return other(&header, CommandName::FlushAll, command);

@@ -554,7 +554,7 @@ fn the_generated_fields_of_stats_are_current() {
             let field = match column.figure {
                 // The row ID is part of each line's prefix, not a field of its own.
                 id if id == list.row => line.trim_end_matches(':').to_owned(),
-                "prefix" => "prefix:<n>:prefix".to_owned(),
+                figure @ ("prefix" | "delimiter" | "remainder") => format!("prefix:<n>:{figure}"),
                 figure => format!("{line}{figure}"),
             };
             let title = match column.title {

@@ -7,7 +7,6 @@ use crate::client::output::grouping::group_by;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::limits::{BIG_KEY_COUNT, HOT_KEY_COUNT, MEMORY_PREFIX_COUNT};
 use crate::report::figures::{Report, ReportRow, SUBTOTAL};
-use crate::util::key_text::percent_decode;
 
 /// The report of one server.
 pub(super) struct Part {
@@ -38,11 +37,10 @@ impl Part {
     }
 
     /// Whether the row of a prefix is that of `parent`, or one into which `parent` was split.
-    fn is_within(&self, row: &ReportRow<'_>, parent: &str) -> bool {
-        let decoded = |text: &str| percent_decode(text.as_bytes()).unwrap_or_default();
-        let prefix = decoded(prefix_of(row));
-        let rest = prefix.strip_prefix(&*decoded(parent));
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(&self.delimiter))
+    fn is_within(&self, row: &ReportRow<'_>, parent: &ReportRow<'_>) -> bool {
+        let start = [parent.bytes("prefix"), self.delimiter.clone()].concat();
+        let prefix = row.whole_prefix();
+        prefix == parent.whole_prefix() || prefix.starts_with(&start)
     }
 }
 
@@ -106,6 +104,15 @@ impl Entry<'_> {
         }
     }
 
+    /// The fields that identify the keys of a prefix. It is a remainder if it is one on any server.
+    fn prefix_fields(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let fields = ["prefix", "delimiter", "remainder"].into_iter();
+        fields.filter_map(|field| {
+            let value = self.rows.iter().find_map(|(_, row)| row.get(field))?;
+            Some((field, value.to_owned()))
+        })
+    }
+
     fn highest(&self, field: &str) -> &(&Part, ReportRow<'_>) {
         let rows = self.rows.iter().rev();
         let highest = rows.max_by(|(_, a), (_, b)| a.number(field).total_cmp(&b.number(field)));
@@ -113,20 +120,22 @@ impl Entry<'_> {
     }
 }
 
-fn prefix_of<'a>(row: &ReportRow<'a>) -> &'a str {
-    row.get("prefix").unwrap_or_default()
-}
-
-/// Groups rows by the field `name`, and returns the `count` entries with the highest rank, in that order.
+/// Groups rows by the field `name` and their delimiter, and returns the `count` entries with the highest rank, in that
+/// order.
 fn ranked<'a>(
     rows: impl Iterator<Item = (&'a Part, ReportRow<'a>)>,
     name: &str,
     rank: impl Fn(&Entry<'_>) -> f64,
     count: usize,
 ) -> Vec<Entry<'a>> {
-    let named = rows.map(|(part, row)| (row.get(name).unwrap_or_default(), (part, row)));
+    let named = rows.map(|(part, row)| {
+        let id = (row.get(name).unwrap_or_default(), row.get("delimiter"));
+        (id, (part, row))
+    });
     let entries = group_by(named).into_iter();
-    let mut entries: Vec<_> = entries.map(|(name, rows)| Entry { name, rows }).collect();
+    let mut entries: Vec<_> = entries
+        .map(|((name, _), rows)| Entry { name, rows })
+        .collect();
     entries.sort_by(|one, other| rank(other).total_cmp(&rank(one)));
     entries.truncate(count);
     entries
@@ -155,10 +164,12 @@ fn prefixes<'a>(parts: &'a [Part], amount: &str, count: usize) -> Vec<(String, E
     let mut subtotal = None;
     for split in ranked(subtotals, "prefix", rank, usize::MAX) {
         let has_split = |part: &Part| split.rows.iter().any(|(it, _)| std::ptr::eq(*it, part));
-        let is_unsplit =
-            |(part, row): &(&Part, ReportRow<'_>)| !has_split(part) && prefix_of(row) == split.name;
+        let (_, parent) = &split.rows[0];
+        let is_unsplit = |(part, row): &(&Part, ReportRow<'_>)| {
+            !has_split(part) && row.whole_prefix() == parent.whole_prefix()
+        };
         if rows.iter().any(is_unsplit) {
-            rows.retain(|(part, row)| !has_split(part) || !part.is_within(row, split.name));
+            rows.retain(|(part, row)| !has_split(part) || !part.is_within(row, parent));
             rows.extend(split.rows);
         } else if subtotal.is_none() {
             subtotal = Some((SUBTOTAL.to_owned(), split));
@@ -206,7 +217,9 @@ pub(super) fn hot_keys(parts: &[Part]) -> Report {
             add("key", entry.name.to_owned());
             add("server", entry.servers("requests_per_s"));
         } else {
-            add("prefix", entry.name.to_owned());
+            entry
+                .prefix_fields()
+                .for_each(|(field, value)| add(field, value));
         }
         for kind in ["requests", "hits", "misses", "writes", "deletes"] {
             let field = format!("{kind}_per_s");
@@ -259,7 +272,9 @@ pub(super) fn prefix_memory(parts: &[Part]) -> Report {
     for (id, entry) in prefixes(parts, "memory_bytes", MEMORY_PREFIX_COUNT) {
         let mut add = |field: &str, value: String| merged.add(format!("{id}:{field}"), value);
         let bytes = entry.sum("memory_bytes");
-        add("prefix", entry.name.to_owned());
+        entry
+            .prefix_fields()
+            .for_each(|(field, value)| add(field, value));
         add("items", entry.sum("items").to_string());
         add("memory_bytes", bytes.to_string());
         add("memory_percent", share(bytes, total_bytes));
@@ -275,6 +290,7 @@ pub(super) fn prefix_memory(parts: &[Part]) -> Report {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::key_text::key_word;
 
     /// A report with these prefixes and sizes. The name `=shop` stands for the subtotal of `shop`.
     fn part(prefixes: &[(&str, u64)]) -> Part {
@@ -285,6 +301,7 @@ mod tests {
                 None => (format!("prefix:{index}"), *prefix),
             };
             report.add(format!("{id}:prefix"), prefix);
+            report.add(format!("{id}:delimiter"), "%3A");
             report.add(format!("{id}:memory_bytes"), bytes);
         }
         Part {
@@ -308,14 +325,19 @@ mod tests {
         let merged = |other| {
             let report = prefix_memory(&[split(), other]);
             let rows = report.rows("prefix").into_iter().chain(report.subtotal());
-            let rows =
-                rows.map(|row| format!("{} {}", prefix_of(&row), row.number("memory_bytes")));
+            let rows = rows.map(|row| {
+                format!(
+                    "{} {}",
+                    row.prefix_text(key_word),
+                    row.number("memory_bytes")
+                )
+            });
             rows.collect::<Vec<_>>().join(", ")
         };
         assert_eq!(
             merged(split()),
-            "shop%3Aa 120, shop%3Ab 60, shop-x 10, shop 180"
+            "shop:a: 120, shop:b: 60, shop-x: 10, shop: 180"
         );
-        assert_eq!(merged(part(&[("shop", 70)])), "shop 160, shop-x 5");
+        assert_eq!(merged(part(&[("shop", 70)])), "shop: 160, shop-x: 5");
     }
 }

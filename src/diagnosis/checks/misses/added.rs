@@ -196,10 +196,5 @@ fn sample_count(total: &Rates, gets: f64) -> f64 {
 
 /// Whether all keys of `inner` belong to `outer`.
 pub(super) fn includes(outer: &KeyGroup, inner: &KeyGroup) -> bool {
-    let outer = outer.prefix.as_deref().unwrap_or_default();
-    let rest = inner
-        .prefix
-        .as_deref()
-        .and_then(|inner| inner.strip_prefix(outer));
-    rest.is_some_and(|rest| !rest.starts_with(char::is_alphanumeric))
+    inner.prefix.is_some() && inner.prefix_bytes().starts_with(outer.prefix_bytes())
 }

@@ -179,6 +179,14 @@ fn steady_ratio(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         let minute = rounded(minute);
         return report! { out, Fine; "{seen}, and has recovered to {minute} % in the last minute" };
     }
+    // The causes come from the samples of the last minute, and its few gets are not those that have missed.
+    if minute.is_none()
+        && metrics.trends.minute_misses == Some(0.0)
+        && metrics.period_s >= HISTORY_S_MIN
+    {
+        return report! { out, Note; "{seen}, but the last minute had hardly any gets"; MEANING;
+        "if the misses return, run `larder doctor` while they last" };
+    }
     let cause = explain(metrics);
     let is_harmful = matches!(cause.kind, CauseKind::Loss | CauseKind::FailedWrites);
     if is_mostly_touched && !is_harmful {

@@ -132,10 +132,15 @@ impl KeyGroup {
         100.0 * miss_share * evicted as f64 / attributed as f64
     }
 
+    /// The bytes that all keys of the group begin with.
+    pub(crate) fn prefix_bytes(&self) -> &[u8] {
+        self.prefix.as_ref().map_or(b"", KeyName::bytes)
+    }
+
     /// Whether one of the two groups contains the other.
-    pub(crate) fn overlaps(&self, prefix: &str) -> bool {
-        let own = self.prefix.as_deref().unwrap_or_default();
-        own.starts_with(prefix) || prefix.starts_with(own)
+    pub(crate) fn overlaps(&self, prefix: &KeyName) -> bool {
+        let own = self.prefix_bytes();
+        own.starts_with(prefix.bytes()) || prefix.bytes().starts_with(own)
     }
 }
 
@@ -154,7 +159,7 @@ impl TrafficMetrics {
         let most = self.prefixes.iter().map(&amount).fold(0.0, f64::max);
         let is_top = |group: &&KeyGroup| most > 0.0 && amount(group) >= SPECIFIC_SHARE_MIN * most;
         let top = self.prefixes.iter().filter(is_top);
-        top.max_by_key(|group| group.prefix.as_deref().map(str::len))
+        top.max_by_key(|group| group.prefix_bytes().len())
     }
 
     /// The prefix that accounts for at least half of `amount`, or else all keys.

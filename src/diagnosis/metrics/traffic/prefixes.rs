@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The gap keeps an incident from becoming its own baseline for half an hour. A key counts towards each of its
-//! prefixes, so `shop` includes `shop:page`.
+//! prefixes, so `shop:` includes `shop:page:`.
 
 use std::collections::HashMap;
 
@@ -287,7 +287,7 @@ mod tests {
             .prefixes
             .iter()
             .filter_map(|row| row.prefix.as_deref());
-        assert_eq!(names.collect::<Vec<_>>(), ["shop", "shop:page", "user"]);
+        assert_eq!(names.collect::<Vec<_>>(), ["shop:", "shop:page:", "user:"]);
         let shop = &report.prefixes[0];
         assert_eq!((shop.recent.hits, shop.recent.misses.count), (0, 50));
         assert_eq!((shop.before.hits, shop.before.misses.count), (600, 0));

@@ -13,10 +13,12 @@ use crate::diagnosis::metrics::hot_keys::{HotKeyStats, HotPrefix, HotRates, KeyT
 use crate::diagnosis::metrics::table::KeyName;
 use crate::limits::{BIG_KEY_COUNT, ITEM_SAMPLE_COUNT};
 use crate::protocol::ReplyFormat;
+use crate::report::figures::is_remainder;
 use crate::session::request_context::RequestContext;
 use crate::session::stats::writer::{StatValue, StatsWriter, add_fields, yes_no};
 use crate::session::{DatagramReply, Session, Shared};
 use crate::stats::hot_keys::{HotKey, KeyAccess};
+use crate::stats::key_prefix::split_delimiter;
 use crate::stats::sampler::{ByBand, HotKeyReport, TtlBucket};
 use crate::store::{Largest, Progress};
 use crate::time::Now;
@@ -27,16 +29,26 @@ pub(crate) fn hot_keys(hottest: &HotKeyReport, out: &mut StatsWriter<'_>) {
         key: KeyName::new(&hot.name),
         rates: hot_rates(hot, hottest),
     };
-    let prefix = |hot: &HotKey| HotPrefix {
-        prefix: KeyName::new(&hot.name),
-        rates: hot_rates(hot, hottest),
+    let prefix = |hot: &HotKey| {
+        let (name, delimiter) = split_delimiter(&hot.name);
+        HotPrefix {
+            prefix: KeyName::new(name),
+            delimiter: KeyName::new(delimiter),
+            is_remainder: None,
+            rates: hot_rates(hot, hottest),
+        }
+    };
+    let names = || hottest.prefixes.iter().map(|hot| &*hot.name);
+    let row = |hot: &HotKey| HotPrefix {
+        is_remainder: is_remainder(&hot.name, names()).then_some(true),
+        ..prefix(hot)
     };
     out.table(&HotKeyStats {
         sampled_one_in: hottest.one_in.into(),
         window_s: hottest.window_s.into(),
         samples: hottest.samples,
         keys: hottest.keys.iter().map(key).collect(),
-        prefixes: hottest.prefixes.iter().map(prefix).collect(),
+        prefixes: hottest.prefixes.iter().map(row).collect(),
         subtotal: hottest.prefix_subtotal.as_ref().map(prefix),
         is_subtotal: hottest.prefix_subtotal.is_some().then_some(true),
     });

@@ -139,7 +139,7 @@ fn status_shows_both_roles_and_waits_for_a_restarted_node() {
     let big = larder_ok(&standby, &["--cluster", "bigkeys"]);
     assert_eq!(big.matches("session:1").count(), 1, "{big}");
     let prefixes = larder_ok(&standby, &["--cluster", "size", "--by-prefix"]);
-    assert_eq!(cell(&prefixes, "session", 4), "1", "{prefixes}");
+    assert_eq!(cell(&prefixes, "session:", 4), "1", "{prefixes}");
     let doctor = larder(&standby, &["--cluster", "doctor", "--all"], b"").stdout;
     assert!(String::from_utf8_lossy(&doctor).contains("on all 2 servers"));
 }

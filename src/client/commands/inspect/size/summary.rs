@@ -9,7 +9,9 @@ use crate::client::CommandOutput;
 use crate::client::key::shown;
 use crate::client::output::report::align;
 use crate::client::output::wrap::wrap;
+use crate::report::figures::{is_remainder, prefix_cell};
 use crate::report::units;
+use crate::util::key_text::key_word;
 
 /// The number of prefixes that the table names.
 const ROW_COUNT_MAX: usize = 8;
@@ -25,8 +27,7 @@ const ROW_SHARE_MIN: f64 = 0.01;
 /// The items that could not be read are mentioned from this share of the memory.
 const UNREAD_SHARE_MIN: f64 = 0.05;
 
-/// The widths of a prefix and of the longest bar, with which the table fits into 80 columns.
-const PREFIX_WIDTH: usize = 28;
+/// The width of the longest bar, with which the table fits into 80 columns beside prefixes of 28 characters.
 const BAR_WIDTH: usize = 20;
 
 /// With fewer sampled items, the estimate is unreliable.
@@ -121,9 +122,10 @@ fn whole(number: f64) -> u64 {
 }
 
 fn table(rows: &[(&[u8], Memory)], rest: Memory) -> String {
-    let name = |prefix: &[u8]| match prefix {
-        [] => "(no prefix)".to_owned(),
-        _ => format!("{:.PREFIX_WIDTH$}", shown(prefix)),
+    // A prefix is never shortened, because it would then select more items than its row has.
+    let name = |prefix: &[u8]| {
+        let is_remainder = is_remainder(prefix, rows.iter().map(|(other, _)| *other));
+        prefix_cell(prefix, is_remainder, key_word)
     };
     let mut rows: Vec<_> = rows
         .iter()
