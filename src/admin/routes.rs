@@ -158,7 +158,7 @@ fn parts(call: &Call<'_>) -> Response {
     ) {
         (Some("insight"), _) => page::details(state, now, call.is_token_authenticated),
         (_, Some(key)) => page::key(state, now, &key, call.is_token_authenticated),
-        _ => page::live(state, now, &state.stuck()),
+        _ => page::live(state, now, &state.stuck(), call.is_token_authenticated),
     };
     let html = parts.into_iter().map(|(_, html)| html);
     Response::of(page::CONTENT_TYPE, html.collect::<String>())

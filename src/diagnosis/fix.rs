@@ -1,5 +1,6 @@
 //! A fix: its text, and the settings that it changes, from which its cost follows.
 
+use crate::cluster::replication::PairRole;
 use crate::config::flags::cost::ChangeCost;
 use crate::config::flags::{self, Setting};
 use crate::util::named_enum::named_enum;
@@ -77,8 +78,8 @@ pub(super) enum Goal {
     StopEvictions,
     CorrectExpiry,
     ReleaseMemory,
-    /// The peer of a pair has just gone, as in any restart.
-    AwaitPeer,
+    /// The peer with this role has just gone, as in any restart.
+    AwaitPeer(PairRole),
 }
 
 #[derive(Clone, Debug, Default)]

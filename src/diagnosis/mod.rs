@@ -22,6 +22,7 @@ pub(crate) mod metrics;
 mod tests;
 mod verdict;
 
+use crate::cluster::replication::PairRole;
 pub(crate) use crate::config::flags::silence::CheckName;
 use crate::util::named_enum::named_enum;
 pub(crate) use checks::CHECKS;
@@ -126,9 +127,12 @@ impl Diagnosis {
         }
     }
 
-    /// Whether this says that a pair has just lost a node. That is only a note, but no verdict may pass over it.
-    pub(crate) fn is_missing_peer(&self) -> bool {
-        self.fix.goal == Some(Goal::AwaitPeer)
+    /// The node that a pair has just lost, if this says so. That is only a note, but no verdict may pass over it.
+    pub(crate) fn missing_peer(&self) -> Option<PairRole> {
+        match self.fix.goal? {
+            Goal::AwaitPeer(role) => Some(role),
+            _ => None,
+        }
     }
 
     const fn rank(&self) -> Rank {

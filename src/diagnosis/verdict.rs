@@ -1,6 +1,8 @@
 //! The verdict: one line that sums up a server's diagnoses.
 
 use super::{Diagnosis, Rank, Severity};
+#[cfg(feature = "client")]
+use crate::cluster::replication::PairRole;
 
 /// The variants are ordered by urgency.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -62,10 +64,14 @@ pub(crate) fn verdict(diagnoses: &[Diagnosis]) -> Verdict {
     let silenced = checks(diagnoses, |it| it.silenced.is_some());
     let mut parts = vec![match problems.as_slice() {
         [] if !silenced.is_empty() => "no other problems found".to_owned(),
-        [] if diagnoses.iter().any(Diagnosis::is_missing_peer) => {
-            "no failover until the peer is back; no other problems found".to_owned()
+        [] => match diagnoses.iter().find_map(Diagnosis::missing_peer) {
+            Some(PairRole::Standby) => {
+                "no failover until the peer is back; no other problems found"
+            }
+            Some(PairRole::Primary) => "the primary is unreachable; no other problems found",
+            None => "no problems found",
         }
-        [] => "no problems found".to_owned(),
+        .to_owned(),
         [check] => format!("the check `{check}` failed"),
         all => format!("{} checks failed: {}", all.len(), all.join(", ")),
     }];

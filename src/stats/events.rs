@@ -1,13 +1,13 @@
 //! Events that annotate the charts of the last day: startup, flushes, and changes of the memory limit or node list.
 //!
-//! Events are detected by polling values once a second, so commands do no extra work for them. The caller passes in the
+//! Events are detected by polling values once a second, so requests do no extra work for them. The caller passes in the
 //! values and the time.
 
 use std::collections::VecDeque;
 
 use crate::util::named_enum::named_enum;
 
-/// Maximum number of events kept. Their texts are short: the longest variable part is a user name.
+/// Maximum number of events kept. Their texts are short: the longest variable part is a user name or a key prefix.
 const EVENT_COUNT_MAX: usize = 64;
 
 /// Events of one kind that are less than this many seconds apart are merged, so that a script that repeats a command
@@ -19,6 +19,7 @@ named_enum! {
     pub enum EventKind {
         Start = "start",
         FlushAll = "flush_all",
+        FlushPrefix = "flush_prefix",
         MemoryLimit = "memory_limit",
         NodeList = "node_list",
     }
@@ -60,10 +61,13 @@ impl EventLog {
             (EventKind::FlushAll, Some(last)) => value.saturating_sub(last),
             (_, Some(last)) => u64::from(value != last),
         };
-        if count == 0 {
-            return;
+        if count > 0 {
+            self.add(kind, count, unix_s, describe());
         }
-        let text = describe();
+    }
+
+    /// Adds `count` occurrences of an event that is not polled.
+    pub fn add(&mut self, kind: EventKind, count: u64, unix_s: i64, text: String) {
         let is_same = |event: &&mut HistoryEvent| {
             event.kind == kind && unix_s - event.ended_unix_s < PAUSE_MIN_S
         };

@@ -75,6 +75,7 @@ pub struct RecentCounts {
     readings: Window<RecentReading, INTERVAL_S, PERIOD_S>,
     /// The server's raw counters at the last reading.
     last: ByCounter<u64>,
+    was_reset: bool,
     /// Uptime at which each counter last increased.
     grew_s: ByCounter<Option<u32>>,
     /// The memory limit at the last reading, and the uptime at which it last rose.
@@ -115,6 +116,7 @@ impl RecentCounts {
             now: first,
             readings,
             last: ByCounter::default(),
+            was_reset: false,
             grew_s: ByCounter::default(),
             memory_limit: None,
             limit_raised_s: None,
@@ -199,6 +201,12 @@ impl RecentCounts {
     /// Continues from the values that the counters have after a `stats reset`.
     pub(crate) const fn restart_from(&mut self, counts: ByCounter<u64>) {
         self.last = counts;
+        self.was_reset = true;
+    }
+
+    /// Whether the server's raw counters count from a `stats reset`, rather than from startup.
+    pub(crate) const fn was_reset(&self) -> bool {
+        self.was_reset
     }
 
     /// Reports the last five minutes, or the time since startup if that is shorter.

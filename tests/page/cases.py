@@ -599,6 +599,13 @@ def an_open_page_follows_a_new_pair_and_a_new_token(browser):
             enter(TOKEN + "-2")
         # Only the reloads have asked. The timeout of the script's requests would close their dialogs.
         assert len(page.events("Fetch.authRequired")) == 2
+        # A form that is submitted meanwhile fails briefly, and disappears once the server has no token.
+        file.write_text(TOKEN + "-3")
+        with own_server(page, f"--admin-token-file={file}"):
+            page.eval("document.querySelector('[data-change=verbosity] button').click()")
+            page.await_true("document.getElementById('result').textContent === 'Failed: token required.'")
+        with own_server(page):
+            page.await_true("document.getElementById('changes').hidden")
 
 
 def shows_link_to_changes(page):

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use tempfile::NamedTempFile;
+
 use crate::acl::log_in;
 use crate::admin::{HttpResponse, admin_address, get, json, request, start, table};
 use crate::support::cli::larder_ok;
@@ -25,12 +27,16 @@ struct ServerWithToken {
 
 impl ServerWithToken {
     fn start(flags: &[&str]) -> Self {
+        Self::start_with(Server::start, flags)
+    }
+
+    fn start_with(start: fn(&[&str]) -> Server, flags: &[&str]) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("token");
         std::fs::write(&file, TOKEN).expect("a file");
         let file = file.to_string_lossy().into_owned();
         let all = ["-v", "--admin", "127.0.0.1:0", "--admin-token-file", &file];
-        let server = Server::start(&[&all[..], flags].concat());
+        let server = start(&[&all[..], flags].concat());
         let address = admin_address(&server);
         Self {
             server,
@@ -54,7 +60,7 @@ fn the_page_works_in_a_browser() {
     let all = ["-v", "--admin", "127.0.0.1:0", "-t", "2"];
     let every_turn = ["-o", "slow_log_us=1,hot_key_sample=1"];
     let server = Server::start(&[&all[..], &every_turn, &["-P", &pid_file]].concat());
-    let users = tempfile::NamedTempFile::new().expect("a file");
+    let users = NamedTempFile::new().expect("a file");
     let entry = format!("{}:secret\n", MARKUP.replace(' ', "/"));
     std::fs::write(users.path(), entry).expect("a file");
     let users_file = users.path().to_string_lossy().into_owned();
@@ -78,6 +84,137 @@ fn the_page_works_in_a_browser() {
     command.arg(format!("free={},{}", free_port(), free_port()));
     let (code, text) = run(&mut command, "");
     assert!(code == Some(0) && text.contains("passed: all"), "{text}");
+}
+
+/// Three nodes with a token, in the order of their list.
+fn start_cluster() -> ([ServerWithToken; 3], NamedTempFile) {
+    let mut ports = [(); 3].map(|()| free_port());
+    ports.sort_unstable();
+    let entries = ports.map(|port| format!("127.0.0.1|127.0.0.1|{port}\n"));
+    let list = text_file(&format!("version 1\n{}", entries.concat()));
+    let file = format!("--cluster-file={}", path_text(list.path()));
+    let nodes = ports.map(|port| ServerWithToken::start(&["-t1", &format!("-p{port}"), &file]));
+    (nodes, list)
+}
+
+#[test]
+fn deletes_in_a_browser_cover_what_the_page_says() {
+    needs!("chromium", "Python clients");
+    let single = ServerWithToken::start(&["-t1", "-o", "hot_key_sample=1"]);
+    let (nodes, _list) = start_cluster();
+    let url = |it: &ServerWithToken| format!("http://operator:{TOKEN}@{}/", it.address);
+    let port = |it: &ServerWithToken| it.server.address().port().to_string();
+    let mut command = python();
+    command.arg(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/page/deletes.py"
+    ));
+    command.arg(format!("single={}", url(&single)));
+    command.arg(format!("port={}", port(&single)));
+    command.arg(format!("cluster={}", url(&nodes[0])));
+    command.arg(format!("nodes={}", nodes.each_ref().map(port).join(",")));
+    command.arg(concat!("larder=", env!("CARGO_BIN_EXE_larder")));
+    let (code, text) = run(&mut command, "");
+    assert!(code == Some(0) && text.contains("passed: all"), "{text}");
+}
+
+#[test]
+fn each_reply_in_a_cluster_names_a_command_that_reaches_all_nodes() {
+    let (nodes, _list) = start_cluster();
+    let first = nodes[0].server.address().to_string();
+    let notice = format!(". This covers only this node. For all 3 nodes, run: larder -s {first} ");
+    let follow_advice = |action: &str, more: &[&str]| {
+        let reply = nodes[0].post(&format!("/api/v1/{action}")).body;
+        assert_eq!(reply.lines().count(), 1, "{reply}");
+        let (_, arguments) = reply.split_once(&notice).expect(&reply);
+        let words: Vec<&str> = arguments.split_whitespace().collect();
+        larder_ok(&first, &[&words, more].concat());
+    };
+    let mut last = nodes[2].server.connect();
+    // The keys are `a b:1`, `-a:1`, and the byte 255 followed by `:1`.
+    for (prefix, key) in [("a+b:", "YSBiOjE="), ("-a:", "LWE6MQ=="), ("%FF:", "/zox")] {
+        last.ask(format!("ms {key} 1 b\r\nx\r\n"), "HD\r\n");
+        follow_advice(&format!("flush_prefix?prefix={prefix}"), &[]);
+        last.ask(format!("mg {key} b\r\n"), "EN\r\n");
+    }
+    last.ask("ms k 1\r\nx\r\n", "HD\r\n");
+    follow_advice("flush_all", &["--yes"]);
+    last.ask("mg k\r\n", "EN\r\n");
+    follow_advice("cache_memlimit?megabytes=32", &[]);
+    assert_eq!(last.stat("limit_maxbytes"), 32 << 20);
+    follow_advice("verbosity?level=2", &[]);
+    assert_eq!(
+        last.find_stat("stats settings", "verbosity").as_deref(),
+        Some("2")
+    );
+    let missed = nodes[0].post("/api/v1/client_kill?client=999999");
+    assert!(missed.body.contains("on this node"), "{}", missed.body);
+}
+
+#[test]
+fn a_standby_speaks_only_for_itself() {
+    let ports = [free_port(), free_port()];
+    let pair = format!("--pair=127.0.0.1:{},127.0.0.1:{}", ports[0], ports[1]);
+    let start = |port: u16| {
+        ServerWithToken::start_with(
+            Server::start_unready,
+            &[
+                "-t1",
+                &format!("-p{port}"),
+                &pair,
+                "--advertise=127.0.0.1",
+                "--silence=stalls,latency",
+            ],
+        )
+    };
+    let [primary, standby] = ports.map(start);
+    let header = format!("Authorization: Bearer {TOKEN}\r\n");
+    let await_words = |words: &[&str]| {
+        let page = || request(standby.address, "GET", "/", &header).body;
+        assert!(
+            wait_until(|| words.iter().all(|it| page().contains(it))),
+            "{words:?}"
+        );
+    };
+    await_words(&["No client has sent a request yet.", "in sync", ">ready<"]);
+    // The pair replicates flushes, but not settings.
+    assert_eq!(
+        standby.post("/api/v1/flush_all").body,
+        "0 items were flushed\n"
+    );
+    let reply = standby.post("/api/v1/verbosity?level=1").body;
+    assert!(
+        reply.contains("only this node. For both nodes, run: larder "),
+        "{reply}"
+    );
+    drop(primary);
+    await_words(&[
+        "Primary unreachable",
+        "Whether its peer has had any is unknown.",
+    ]);
+}
+
+#[test]
+fn a_lookup_tells_an_item_in_its_grace_period_from_a_missing_one() {
+    let (server, address) = start(&["--grace", "page:=600"]);
+    let mut client = server.connect();
+    client.ask("set page:1 0 1 1\r\nx\r\n", "STORED\r\n");
+    let look_up = |key| get(address, &format!("/api/v1/page?key={key}")).body;
+    assert!(wait_until(
+        || look_up("page:1").contains("still get its stale value")
+    ));
+    assert!(look_up("page:2").contains("No item has this key."));
+    let hits = client.find_stat("stats larder", "grace_hits");
+    assert_eq!(hits.as_deref(), Some("0"));
+}
+
+#[test]
+fn the_tiles_say_since_when_they_count() {
+    let (server, address) = start(&[]);
+    let count = |words| get(address, "/api/v1/page").body.matches(words).count();
+    assert_eq!(count(" since startup</span>"), 2);
+    server.connect().ask("stats reset\r\n", "RESET\r\n");
+    assert_eq!(count(" since stats reset</span>"), 2);
 }
 
 #[test]
@@ -266,9 +403,16 @@ fn a_key_lookup_is_no_access_and_shows_the_value_with_the_token_only() {
     assert_eq!(value(&found).as_deref(), Some("line\r\n"));
     let cut = value(&look_up("large"));
     assert_eq!(cut.as_deref(), Some(&large[..16 << 10]));
-    for absent in ["b", "", "%", "base64:x", &"x".repeat(300)] {
+    for (absent, words) in [
+        ("b", "No item has this key."),
+        (&"x".repeat(250), "No item has this key."),
+        (&"x".repeat(251), "1 to 250 bytes"),
+        ("", "1 to 250 bytes"),
+        ("%", "1 to 250 bytes"),
+        ("base64:x", "padded base64"),
+    ] {
         let found = look_up(absent);
-        assert!(found.contains("No item has this key."), "{absent}: {found}");
+        assert!(found.contains(words), "{absent}: {found}");
         assert!(value(&found).is_none() && !found.contains("<h2"), "{found}");
     }
     let path = "/api/v1/page?key=page%3A%2Fa%25b";

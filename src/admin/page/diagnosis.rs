@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::html::Section;
 use crate::admin::state::Phase;
+use crate::cluster::replication::PairRole;
 use crate::diagnosis::fix::FixSetting;
 use crate::diagnosis::{self, CHECKS, Diagnosis, Severity, Tile, VerdictState};
 use crate::process_facts::ProcessInfo;
@@ -74,20 +75,28 @@ impl Checkup {
         let warning_count = count(Severity::Warning);
         let warnings = counted(warning_count, "warning");
         let (severity, text) = match (critical_count, warning_count, phase) {
-            (0, 0, Phase::Ready) => match VerdictState::of(&self.0) {
-                _ if self.0.iter().any(Diagnosis::is_missing_peer) => {
-                    (Severity::Note, "No failover".to_owned())
-                }
-                VerdictState::Fine => (Severity::Fine, "No problems".to_owned()),
-                VerdictState::Silenced => (Severity::Note, "Only silenced problems".to_owned()),
-                _ => (Severity::Note, "Not fully checked".to_owned()),
-            },
+            (0, 0, Phase::Ready) => {
+                let (severity, text) = self.verdict_without_problems();
+                (severity, text.to_owned())
+            }
             (0, 0, Phase::Loading | Phase::Draining) => (Severity::Warning, "Not ready".to_owned()),
             (0, _, _) => (Severity::Warning, warnings),
             (_, 0, _) => (Severity::Critical, critical),
             _ => (Severity::Critical, format!("{critical}, {warnings}")),
         };
         Verdict { severity, text }
+    }
+
+    fn verdict_without_problems(&self) -> (Severity, &'static str) {
+        let missing_peer = self.0.iter().find_map(Diagnosis::missing_peer);
+        match (missing_peer, VerdictState::of(&self.0)) {
+            (Some(PairRole::Standby), _) => (Severity::Note, "No failover"),
+            // On a standby that has taken over, "No failover" would say that it has not.
+            (Some(PairRole::Primary), _) => (Severity::Note, "Primary unreachable"),
+            (None, VerdictState::Fine) => (Severity::Fine, "No problems"),
+            (None, VerdictState::Silenced) => (Severity::Note, "Only silenced problems"),
+            (None, _) => (Severity::Note, "Not fully checked"),
+        }
     }
 
     /// The severity of the worst problem that affects a tile.

@@ -3,21 +3,43 @@
 //! **Invariant:** a lookup does not count as an access. It changes neither counters nor the LRU order.
 
 use super::html::{Escaped, Section};
+use super::notices;
 use super::sections::KEYS_NOT_SHOWN;
+use crate::admin::scope::{self, Subject, quoted};
 use crate::admin::state::AdminState;
-use crate::limits::COPY_ALONE_MAX;
+use crate::limits::{COPY_ALONE_MAX, KEY_SIZE_MAX};
 use crate::report::figures::Report;
 use crate::report::lists;
+use crate::session::Shared;
 use crate::session::stats::writer::{StatValue, report, yes_no};
 use crate::store::{Fetch, Fetched, FlashValue, Hit, Pin};
 use crate::time::Now;
-use crate::util::key_text::value_text;
+use crate::util::key_text::{key_word, parse_key_text, value_text};
 
 /// Maximum number of value bytes that the page shows. `larder get` returns the whole value.
 const VALUE_SIZE_MAX: usize = 16 << 10;
 
-/// Looks up a key and renders the result. `key` is `None` if the user's input was not a valid key.
-pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_token: bool) -> String {
+/// Looks up the key that the user has entered, and renders the result.
+pub(super) fn look_up(state: &AdminState, now: Now, text: &[u8], has_token: bool) -> String {
+    let shared = &*state.shared;
+    if !shared.admin_shows_keys() {
+        return result(KEYS_NOT_SHOWN, "");
+    }
+    let Some(key) = parse_key_text(text) else {
+        return result(
+            "This is not a key: base64: must be followed by valid, padded base64.",
+            "",
+        );
+    };
+    if !(1..=KEY_SIZE_MAX).contains(&key.len()) {
+        return result("This is not a key: a key has 1 to 250 bytes.", "");
+    }
+    let (note, item) = find(state, now, &key, has_token);
+    result(&note, &item)
+}
+
+/// Returns a note and the item, both as HTML.
+fn find(state: &AdminState, now: Now, key: &[u8], has_token: bool) -> (String, String) {
     let shared = &*state.shared;
     let store = &shared.store;
     let fetch = Fetch {
@@ -25,21 +47,12 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
         flash_value: FlashValue::Unneeded,
         ..Fetch::default()
     };
-    let are_keys_shown = shared.admin_shows_keys();
-    let key = if are_keys_shown { key } else { None };
-    let found = key.and_then(|key| {
-        store.fetch(&store.key(key), now, &fetch, |fetched| match fetched {
-            Fetched::Hit(hit) => Some((item(hit, now), ShownValue::of(hit, has_token))),
-            Fetched::Miss(_) => None,
-        })
+    let found = store.fetch(&store.key(key), now, &fetch, |fetched| match fetched {
+        Fetched::Hit(hit) => Some((item(hit, now), ShownValue::of(hit, has_token))),
+        Fetched::Miss(_) => None,
     });
     let Some((report, value)) = found else {
-        let note = if are_keys_shown {
-            "No item has this key."
-        } else {
-            KEYS_NOT_SHOWN
-        };
-        return result(note, "");
+        return (explain_miss(shared, key, now), String::new());
     };
     let html = |value: &[u8]| format!("<pre id=\"value\">\n{}</pre>", Escaped(&value_text(value)));
     let (note, value) = match value {
@@ -51,7 +64,27 @@ pub(super) fn look_up(state: &AdminState, now: Now, key: Option<&[u8]>, has_toke
         },
     };
     let section = Section::new(&lists::ITEM, &report, &report.rows(""), now.unix_s);
-    result(note, &format!("{section}{value}"))
+    (note.to_owned(), format!("{section}{value}"))
+}
+
+fn explain_miss(shared: &Shared, key: &[u8], now: Now) -> String {
+    // Fetching the stale value would mark the item, and count as a hit in its grace period.
+    if shared.store.has_grace() && !shared.store.is_missing(&shared.store.key(key), now) {
+        return "The item has expired, but clients still get its stale value (--grace).".to_owned();
+    }
+    // Without the two hyphens, the client would take a key that begins with one for an option.
+    let separator = if key.starts_with(b"-") { "-- " } else { "" };
+    let arguments = format!(
+        "--placement CLIENT inspect {separator}{}",
+        quoted(&key_word(key))
+    );
+    match scope::notice(shared, Subject::Items, &arguments) {
+        Some(notice) => format!(
+            "No item on this node has this key. {}",
+            notices::html(&notice)
+        ),
+        None => "No item has this key.".to_owned(),
+    }
 }
 
 fn result(note: &str, item_html: &str) -> String {

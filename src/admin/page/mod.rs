@@ -5,6 +5,7 @@
 //! diagnosis.rs                               the verdict, problems and notes, from the health checks
 //! tiles.rs  sections.rs  key_lookup.rs       the other parts, from the reports of `stats`
 //! nodes.rs  pair.rs                          the state of a cluster or pair
+//! notices.rs                                 what a form leaves out in a cluster
 //! html.rs  drawings.rs                       lists and drawings as HTML
 //! ```
 //!
@@ -19,6 +20,7 @@ mod drawings;
 mod html;
 mod key_lookup;
 mod nodes;
+mod notices;
 mod pair;
 mod sections;
 mod tiles;
@@ -35,7 +37,6 @@ use crate::scram::sha256;
 use crate::session::stats::report::{Stats, group_report};
 use crate::stats::history::{HistoryFigure, Span};
 use crate::time::Now;
-use crate::util::key_text::parse_key_text;
 pub(super) use diagnosis::CheckupCache;
 use html::{Escaped, Section};
 
@@ -70,7 +71,7 @@ type PagePart = (&'static str, String);
 pub(super) fn document(state: &AdminState, now: Now, stuck: &[String], can_change: bool) -> String {
     // This runs the checks, and the other parts reuse the result.
     let mut parts = details(state, now, can_change);
-    parts.extend(live(state, now, stuck));
+    parts.extend(live(state, now, stuck, can_change));
     let checkup = state.checkup.recent(&state.shared, now);
     parts.extend([
         (
@@ -80,10 +81,6 @@ pub(super) fn document(state: &AdminState, now: Now, stuck: &[String], can_chang
         ("style", STYLE.to_owned()),
         ("script", SCRIPT.to_owned()),
         ("host", Escaped(&host()).to_string()),
-        (
-            "can-change",
-            if can_change { "data-allowed" } else { "" }.to_owned(),
-        ),
     ]);
     let mut out = String::with_capacity(128 << 10);
     let mut pieces = DOCUMENT.split("{{");
@@ -98,7 +95,12 @@ pub(super) fn document(state: &AdminState, now: Now, stuck: &[String], can_chang
 }
 
 /// `/api/v1/page`: parts that change every second.
-pub(super) fn live(state: &AdminState, now: Now, stuck: &[String]) -> Vec<PagePart> {
+pub(super) fn live(
+    state: &AdminState,
+    now: Now,
+    stuck: &[String],
+    can_change: bool,
+) -> Vec<PagePart> {
     let checkup = state.checkup.recent(&state.shared, now);
     let cluster = group_report(&state.shared, now, Stats::Cluster);
     let mut parts = vec![
@@ -110,10 +112,12 @@ pub(super) fn live(state: &AdminState, now: Now, stuck: &[String]) -> Vec<PagePa
         // Empty without `--pair`. A restart under an open page can add or remove that option.
         ("pair", pair::summary(state.shared.pair_status().as_ref())),
         ("current", current_settings(state)),
+        ("access", access(can_change)),
         part(&checkup.problem_section()),
         part(&checkup.note_section()),
         part(&nodes::section(&cluster, now)),
     ];
+    parts.extend(notices::all(&state.shared));
     parts.extend(tiles::tiles(&state.shared, &checkup));
     parts.extend(sections::live(&state.shared, now).iter().map(part));
     parts
@@ -129,11 +133,7 @@ pub(super) fn details(state: &AdminState, now: Now, can_change: bool) -> Vec<Pag
 
 /// `/api/v1/page?key=KEY`: the item with this key, and its value if the request has the token.
 pub(super) fn key(state: &AdminState, now: Now, text: &[u8], has_token: bool) -> Vec<PagePart> {
-    let key = parse_key_text(text);
-    vec![(
-        "found",
-        key_lookup::look_up(state, now, key.as_deref(), has_token),
-    )]
+    vec![("found", key_lookup::look_up(state, now, text, has_token))]
 }
 
 fn part(section: &Section) -> PagePart {
@@ -161,6 +161,12 @@ fn about(state: &AdminState, now: Now) -> String {
         r#"<span id="about">{}version {VERSION}, up {up}, PID {pid}</span>"#,
         Escaped(&at)
     )
+}
+
+/// Whether the script may offer changes. A restart under an open page can add or remove the token.
+fn access(can_change: bool) -> String {
+    let allowed = if can_change { " data-allowed" } else { "" };
+    format!(r#"<span id="access"{allowed} hidden></span>"#)
 }
 
 /// The settings that the page can change, under the names of their form fields.

@@ -7,6 +7,8 @@
   const HIDDEN_PAUSE_MS = 10000;
   const INSIGHT_PAUSE_MS = 10000;
   const PATIENCE_MS = 5000;
+  // How long a result stays for each of its characters, so that a command in it can be copied.
+  const READING_MS = 150;
   const SPAN_MIN_S = 20;
   // How long a legend shows the last value of a series that has no newer one. The tiles also cover a minute.
   const RECENT_S = 60;
@@ -228,7 +230,7 @@
       lookUp();
     } else if (target.dataset.client) {
       const client = target.dataset.client;
-      if (confirm(`Close client ${client}, ${target.closest('tr').cells[1].textContent}?`)) {
+      if (ask('client_kill', `Close client ${client}, ${target.closest('tr').cells[1].textContent}?`)) {
         post('client_kill?client=' + client);
       }
     } else {
@@ -561,9 +563,14 @@
       return;
     }
     const question = questionBefore(form.dataset.change, fields);
-    if (!question || confirm(question)) {
+    if (!question || ask(form.dataset.change, question)) {
       post(form.dataset.change + (query && '?' + query));
     }
+  }
+
+  // In a cluster, the question repeats the notice that the action covers only this node.
+  function ask(action, question) {
+    return confirm(`${question}\n\n${find('scope-' + action).textContent}`.trimEnd());
   }
 
   // The page shows a key that is not text as `base64:` and its encoded bytes, so it accepts that form too.
@@ -589,6 +596,7 @@
 
   // Fields follow changes from elsewhere, unless the user has entered another value.
   function fillSettings() {
+    find('changes').hidden = !('allowed' in find('access').dataset);
     for (const [name, value] of Object.entries(find('current').dataset)) {
       const field = find('changes').querySelector(`[name=${name}]`);
       const before = state.settings[name];
@@ -602,7 +610,7 @@
   function showResult(words) {
     clearTimeout(state.resultTimer);
     find('result').textContent = words;
-    state.resultTimer = setTimeout(showResult, 2 * PATIENCE_MS, '');
+    state.resultTimer = setTimeout(showResult, Math.max(2 * PATIENCE_MS, READING_MS * words.length), '');
   }
 
   async function post(path) {
@@ -610,8 +618,8 @@
     find('found').replaceChildren();
     try {
       const answer = await send('POST', '/api/v1/' + path);
-      const words = (await answer.text().catch(fail)).trim();
-      showResult(answer.ok ? `Done: ${words}.` : `Failed: ${words}.`);
+      const words = answer.status === 401 ? TOKEN_REQUIRED : (await answer.text().catch(fail)).trim();
+      showResult(answer.ok ? words : `Failed: ${words.replace(/^Forbidden: /, '')}.`);
     } catch (error) {
       showResult(`Failed: ${error.message}.`);
     }
@@ -659,8 +667,6 @@
     });
     find('changes').addEventListener('submit', change);
     find('main').addEventListener('click', click);
-    const changes = find('changes');
-    changes.hidden = !('allowed' in changes.dataset);
     fillSettings();
     find('key').hidden = false;
     find('lookup').addEventListener('submit', (event) => {

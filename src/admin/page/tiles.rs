@@ -32,6 +32,12 @@ struct Reading {
 
 /// Renders both rows. The second is a form whose radio buttons select the chart.
 pub(super) fn tiles(shared: &Shared, checkup: &Checkup) -> [PagePart; 2] {
+    // The maintenance thread takes this lock before that of the history.
+    let counted_since = if shared.recent.lock().was_reset() {
+        "stats reset"
+    } else {
+        "startup"
+    };
     let history = shared.history.lock();
     let minute: Vec<&Point> = history.points(Span::Minute, 0).collect();
     let render = |reading: &Reading, element: &str, control: &str| {
@@ -44,7 +50,7 @@ pub(super) fn tiles(shared: &Shared, checkup: &Checkup) -> [PagePart; 2] {
         )
     };
     let signals = signals(&history, &minute).map(|reading| render(&reading, "div", ""));
-    let resources = resources(&history, shared).map(|reading| {
+    let resources = resources(&history, shared, counted_since).map(|reading| {
         let id = reading.tile.name();
         let radio = format!(r#"<input type="radio" name="chart" value="{id}" disabled>"#);
         render(&reading, "label", &radio)
@@ -138,7 +144,7 @@ fn signals(history: &History, minute: &[&Point]) -> [Reading; 4] {
     ]
 }
 
-fn resources(history: &History, shared: &Shared) -> [Reading; 6] {
+fn resources(history: &History, shared: &Shared, counted_since: &str) -> [Reading; 6] {
     let store = shared.store.totals();
     let config = shared.settings.effective();
     let used = store.malloced_bytes - store.free_pages * store.page_size;
@@ -162,7 +168,7 @@ fn resources(history: &History, shared: &Shared) -> [Reading; 6] {
             label: "Items",
             value: short(store.curr_items as f64),
             caption: format!(
-                "{} stored since startup",
+                "{} stored since {counted_since}",
                 short(store.general.total_items as f64)
             ),
             trend: |point| point.of(Items),
@@ -171,7 +177,7 @@ fn resources(history: &History, shared: &Shared) -> [Reading; 6] {
             tile: Tile::Evictions,
             label: "Evictions",
             value: per_s(latest(history, Evictions)),
-            caption: format!("{} since startup", short(store.evicted as f64)),
+            caption: format!("{} since {counted_since}", short(store.evicted as f64)),
             trend: |point| point.of(Evictions),
         },
         Reading {

@@ -131,7 +131,7 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         }
         PairRole::Primary if is_routine => {
             report! { out, Note; "no contact with the standby {peer} for {time}{cause}"; "this is normal while it starts or restarts";
-            Fix::from("wait until `larder cluster nodes` shows the standby as current before you restart the primary").with_goal(Goal::AwaitPeer) }
+            Fix::from("wait until `larder cluster nodes` shows the standby as current before you restart the primary").with_goal(Goal::AwaitPeer(PairRole::Standby)) }
         }
         PairRole::Primary => {
             report! { out, Warning; "no contact with the standby {peer} for {time}{cause}"; "there is no failover until the standby is back";
@@ -139,7 +139,7 @@ fn report_unreachable(pair: &PairMetrics, out: &mut Diagnoses<'_>) {
         }
         PairRole::Standby if is_routine => {
             report! { out, Note; "no contact with the primary {peer} for {time}{cause}"; "this is normal while it starts or restarts";
-            Fix::from(format!("wait for the primary. If the standby has to restart first, {save}, because a restart drops the replicas")).with_goal(Goal::AwaitPeer) }
+            Fix::from(format!("wait for the primary. If the standby has to restart first, {save}, because a restart drops the replicas")).with_goal(Goal::AwaitPeer(PairRole::Primary)) }
         }
         PairRole::Standby => {
             report! { out, Warning; "no contact with the primary {peer} for {time}{cause}"; "if the primary is down, only the standby has the items, and a restart drops its replicas";
