@@ -108,11 +108,6 @@ impl Prefix {
     }
 }
 
-/// Parses a [`Prefix`] that is text.
-pub(super) fn key_prefix(text: &str) -> Result<String, String> {
-    String::from_utf8(Prefix::parse(text)?.0).map_err(|_| "expected a prefix in UTF-8".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

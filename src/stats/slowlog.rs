@@ -20,7 +20,7 @@ pub struct SlowlogEntry {
     pub duration_us: u64,
     /// Time spent waiting while other connections were served in the same event loop iteration.
     pub waited_us: u64,
-    /// The first command of the batch if it is known, otherwise the last.
+    /// The first command of the batch, which may have begun in an earlier one.
     pub command: &'static str,
     /// First key of that command. Empty if unknown.
     pub key: Box<[u8]>,

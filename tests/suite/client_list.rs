@@ -1,6 +1,7 @@
 //! Connected clients: `stats clients`, `client kill`, `stats slow` and `stats threads`.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use serde_json::Value;
 
@@ -258,7 +259,7 @@ fn the_api_lists_clients() {
     assert_eq!(seen["listen_addr"], format!("tcp:{}", server.address()));
 }
 
-fn start(flags: &[&str]) -> (Server, std::net::SocketAddr) {
+fn start(flags: &[&str]) -> (Server, SocketAddr) {
     let own = ["-v", "-t", "1", "--admin", "127.0.0.1:0"];
     let server = Server::start(&[&own, flags].concat());
     let address = admin_address(&server);
@@ -330,6 +331,112 @@ fn the_slow_log_has_command_key_and_client() {
     );
 }
 
+/// Sends a `delete` and then a request in these parts. Returns the distinct commands and keys of its batches.
+fn slow_names(
+    (server, admin): &(Server, SocketAddr),
+    parts: &[&[u8]],
+    reply_size: usize,
+) -> Vec<String> {
+    let entries = || {
+        json(*admin, "/api/v1/slow")["slow"]
+            .as_array()
+            .expect("a list")
+            .clone()
+    };
+    let mut client = server.connect();
+    client.ask("delete x\r\n", "NOT_FOUND\r\n");
+    let is_delete = |entry: &Value| entry["command"] == "delete";
+    // The entry of an earlier call is followed by those of its request.
+    let mut delete = None;
+    assert!(wait_until(|| {
+        delete = entries()
+            .into_iter()
+            .find(|it| it["bytes_written"] != 0)
+            .filter(is_delete);
+        delete.is_some()
+    }));
+    let delete = delete.expect("an entry");
+    let batches = || {
+        let mut batches = entries();
+        batches.retain(|it| {
+            it["client"] == delete["client"]
+                && it["number"].as_u64() > delete["number"].as_u64()
+                && (it["bytes_read"] != 0 || it["bytes_written"] != 0)
+        });
+        batches
+    };
+    let await_sum = |field: &str, size: usize| {
+        let sum = || {
+            batches()
+                .iter()
+                .filter_map(|it| it[field].as_u64())
+                .sum::<u64>()
+        };
+        assert!(wait_until(|| sum() == size as u64), "{:?}", batches());
+    };
+    let mut sent_size = 0;
+    for part in parts {
+        client.send(part);
+        sent_size += part.len();
+        await_sum("bytes_read", sent_size);
+    }
+    client.take(reply_size);
+    await_sum("bytes_written", reply_size);
+    let batches = batches();
+    assert!(
+        batches.len() > 1 && batches.iter().all(|it| it["requests"] != 0),
+        "{batches:?}"
+    );
+    let text = |value: &Value| value.as_str().expect("text").to_owned();
+    let name = |it: &Value| format!("{} {}", text(&it["command"]), text(&it["key"]));
+    let mut names: Vec<String> = batches.iter().map(name).collect();
+    names.dedup();
+    names
+}
+
+#[test]
+fn every_batch_of_a_large_request_has_its_command_and_first_key() {
+    let site = start(&["-t1", "-o", "slow_log_us=1"]);
+    let mut client = site.0.connect();
+    let value = "v".repeat(3000);
+    let keys: Vec<String> = (1000..1500).map(|number| format!("k{number}")).collect();
+    for key in &keys {
+        client.ask(format!("set {key} 0 0 3000\r\n{value}\r\n"), "STORED\r\n");
+    }
+    let get = format!("get {}\r\n", keys.join(" ")).into_bytes();
+    let values_size = keys.len() * ("VALUE k1000 0 3000\r\n\r\n".len() + 3000) + "END\r\n".len();
+    let set = |size| format!("set large 0 0 {size}\r\n{}\r\n", "v".repeat(size)).into_bytes();
+    let (large, small) = (set(900_000), set(3000));
+    for (parts, reply_size, name) in [
+        (&[&get[..]][..], values_size, "get k1000"),
+        (
+            &[&get[..20], &get[20..2500], &get[2500..]],
+            values_size,
+            "get k1000",
+        ),
+        (
+            &[&small[..100], &small[100..200], &small[200..]],
+            8,
+            "set large",
+        ),
+        (
+            &[&large[..100], &large[100..large.len() - 1], b"\n"],
+            8,
+            "set large",
+        ),
+    ] {
+        assert_eq!(slow_names(&site, parts, reply_size), [name]);
+    }
+    // Each batch of a long pipeline begins with another request.
+    let pipeline: Vec<String> = keys.iter().map(|key| format!("get {key}\r\n")).collect();
+    let reply_size = values_size + (keys.len() - 1) * "END\r\n".len();
+    let names = slow_names(&site, &[pipeline.concat().as_bytes()], reply_size);
+    assert!(
+        names.len() > 1 && names.iter().all(|name| name.starts_with("get k1")),
+        "{names:?}"
+    );
+}
+
 #[test]
 fn the_slow_log_respects_its_threshold_and_hides_keys_with_x() {
     let (server, address) = start(&["-o", "slow_log_us=0"]);
@@ -342,8 +449,12 @@ fn the_slow_log_respects_its_threshold_and_hides_keys_with_x() {
     server.connect().ask("get SECRET\r\n", "END\r\n");
     let mut slow = Value::Null;
     assert!(wait_until(|| {
-        slow = json(address, "/api/v1/slow")["slow"][0].clone();
-        slow["command"] == "get"
+        // Closing the connection is a batch too, which has no command.
+        let log = json(address, "/api/v1/slow");
+        let mut entries = log["slow"].as_array().into_iter().flatten();
+        let get = entries.find(|entry| entry["command"] == "get");
+        slow = get.cloned().unwrap_or_default();
+        !slow.is_null()
     }));
     assert_eq!(slow["key"], "");
 }

@@ -39,6 +39,10 @@ impl LongCommand for BufferedValue {
         ConnState::Nread
     }
 
+    fn head(&self) -> &[u8] {
+        &self.head.bytes
+    }
+
     fn pending_put(&self) -> Option<(PendingHead, usize)> {
         Some((self.head.clone(), self.remaining))
     }

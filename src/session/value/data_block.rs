@@ -47,7 +47,7 @@ struct PendingValue {
 /// The command line or packet header that precedes a value. It is decoded again once the value is complete.
 #[derive(Clone, Debug)]
 pub(in crate::session) struct PendingHead {
-    bytes: Box<[u8]>,
+    pub(super) bytes: Box<[u8]>,
     binary: bool,
 }
 
@@ -296,6 +296,10 @@ impl LongCommand for PendingValue {
 
     fn missing_value_size(&self) -> usize {
         self.remaining as usize
+    }
+
+    fn head(&self) -> &[u8] {
+        &self.head.bytes
     }
 
     fn pending_put(&self) -> Option<(PendingHead, usize)> {
