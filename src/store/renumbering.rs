@@ -1,8 +1,8 @@
 //! Gives all items new write sequence numbers, and thereby new CAS values, before clients are served.
 //!
-//! A client may hold a CAS value from another node, or from the process that went on after a snapshot. Such a value must
-//! not match, so the numbers start at a random position. They must also be small, because some clients keep only 32 bits
-//! of a CAS value, and one then writes without a condition. So the numbers that no item has are left out:
+//! A client may hold a CAS value from another node, or from the process that went on after a snapshot. Such a value
+//! must not match, so the numbers start at a random position. They must also be small, because some clients keep only
+//! 32 bits of a CAS value, and one then writes without a condition. So the numbers that no item has are left out:
 //!
 //! ```text
 //!   before   |....x.x.|........|........|x.....xx|........|      blocks of numbers, and their items
