@@ -3,6 +3,8 @@
 //! Only digits are accepted, a minus sign only for signed numbers, and at most as many digits as the
 //! type can hold.
 
+use std::ops::Range;
+
 use super::tokens::CRLF;
 
 /// Digits of the largest `u64`.
@@ -52,14 +54,16 @@ pub fn signed(token: &[u8]) -> Option<i64> {
     }
 }
 
-/// Expiry of a text storage command. PHP's `memcache` extension sends -1 as 4294967295.
+/// Expiry of a text storage command. pylibmc and PHP's `memcache` extension send a negative one modulo 2^32, so the
+/// last year before that number is negative. Otherwise a session that has expired would stay until 2106.
 pub fn store_exptime(token: &[u8]) -> Option<i64> {
-    signed(token).map(|value| {
-        if value == i64::from(u32::MAX) {
-            -1
-        } else {
-            value
-        }
+    const MODULUS: i64 = 1 << 32;
+    const NEGATIVE: Range<i64> = MODULUS - 365 * 86_400..MODULUS;
+    let value = signed(token)?;
+    Some(if NEGATIVE.contains(&value) {
+        value - MODULUS
+    } else {
+        value
     })
 }
 
@@ -167,12 +171,14 @@ mod tests {
     }
 
     #[test]
-    fn storage_commands_read_only_one_large_expiry_as_negative() {
+    fn storage_commands_read_only_the_year_before_2_to_the_32_as_negative() {
         let table: &[(&str, Option<i64>)] = &[
             ("-1", Some(-1)),
             ("2147483648", Some(2_147_483_648)),
             ("-2147483649", Some(-2_147_483_649)),
-            ("4294967294", Some(4_294_967_294)),
+            ("4263431295", Some(4_263_431_295)),
+            ("4263431296", Some(-31_536_000)),
+            ("4294967236", Some(-60)),
             ("4294967295", Some(-1)),
             ("4294967296", Some(4_294_967_296)),
             ("9223372036854775807", Some(i64::MAX)),
