@@ -13,7 +13,7 @@
 //! has saved, therefore covers the same items after [`Renumbering::translate`]. No distance grows, so the low half that
 //! an item stores still identifies its number.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Store;
@@ -23,8 +23,8 @@ use super::memory::slab::Slabs;
 use super::shard::{Items, Shard};
 use super::slot::Exempt;
 
-/// New numbers start below this one. A foreign CAS value then matches once in a billion times.
-const START_MAX: u64 = 1 << 30;
+/// New numbers start in this range, so a foreign CAS value matches once in 500 million times.
+const STARTS: Range<u64> = 1 << 29..1 << 30;
 
 /// From this number on, less than half of the 32-bit values are left.
 const LARGE_SEQUENCE: u64 = 1 << 31;
@@ -96,6 +96,11 @@ impl Renumbering {
 }
 
 impl Store {
+    /// Whether the CAS values have been counted from one, as those of any other new server.
+    pub fn has_common_cas_values(&self) -> bool {
+        self.newest_sequence() < STARTS.start
+    }
+
     /// Whether clients that keep 32 bits of a CAS value fail, or will soon.
     pub fn has_large_cas_values(&self) -> bool {
         self.newest_sequence() >= LARGE_SEQUENCE
@@ -127,7 +132,8 @@ impl Store {
             });
         });
         let bitmap = bitmap.into_iter().map(AtomicU64::into_inner);
-        let renumbering = Renumbering::new(random % START_MAX + 1, blocks, bitmap);
+        let start = STARTS.start + random % (STARTS.end - STARTS.start);
+        let renumbering = Renumbering::new(start, blocks, bitmap);
         self.renumber_with_same_dictionaries(&renumbering, || {
             each_shard(&|number| lock(number).renumber(&renumbering));
         });
@@ -209,9 +215,15 @@ mod tests {
 
     #[test]
     fn an_empty_store_counts_from_a_random_number_below_the_bound() {
-        for (random, first) in [(0, 2), (1000, 1002), (u64::MAX, START_MAX + 1)] {
+        for (random, first) in [
+            (0, STARTS.start + 1),
+            (1000, STARTS.start + 1001),
+            (u64::MAX, STARTS.end),
+        ] {
             let store = sharded_store();
+            assert!(store.has_common_cas_values());
             testing::renumber(&store, random);
+            assert!(!store.has_common_cas_values());
             for key in ["a", "b", "c"] {
                 assert!((first..first + 3).contains(&put(&store, key, &Put::SET, 1)));
             }
@@ -234,7 +246,7 @@ mod tests {
     fn a_pending_flush_covers_the_same_items() {
         for random in [0, u64::MAX] {
             let store = sharded_store();
-            skip(&store, 1 << 29);
+            skip(&store, 3 << 28);
             let keys = |prefix: &'static str| (0..50).map(move |it| format!("{prefix}{it}"));
             keys("old").for_each(|key| _ = put(&store, &key, &Put::SET, 1));
             store.flush(None, NOW);
@@ -255,7 +267,7 @@ mod tests {
             put(&store, &format!("key{round}"), &Put::SET, 1);
             testing::renumber(&store, u64::MAX - round);
         }
-        assert!(store.serial() < START_MAX + 10_000, "{}", store.serial());
+        assert!(store.serial() < STARTS.end + 10_000, "{}", store.serial());
     }
 
     proptest! {

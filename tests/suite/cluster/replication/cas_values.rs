@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use super::nodes::Cluster;
 use super::{RULE, set};
 use crate::cluster::pair::{Pair, Role};
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, path_text};
 
 fn cas_of(mut client: Client, key: &str) -> u64 {
     let reply = client.command(&format!("mg {key} c"));
@@ -18,7 +18,7 @@ fn next_cas(mut client: Client) -> u64 {
     cas_of(client, "probe")
 }
 
-/// Two random starts are this close once in five million runs.
+/// Two random starts are this close once in two million runs.
 const DISTANCE_MIN: u64 = 100;
 
 #[test]
@@ -48,4 +48,23 @@ fn only_a_memory_file_keeps_the_cas_values_and_later_ones_are_higher() {
         assert_eq!(after == before, persistence.contains("memory"), "{after}");
         assert!((after + 1..1 << 31).contains(&next_cas(cluster.servers[0].connect())));
     }
+}
+
+#[test]
+fn the_memory_file_of_a_single_server_gets_random_cas_values_once_it_may_have_peers() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let [memory, state] = ["memory", "state"].map(|name| directory.path().join(name));
+    let run = |flags: &[&str]| {
+        let mut server = Server::start(&[&["-m8", "-e", path_text(&memory)], flags].concat());
+        server.connect().command("add probe 0 0 1\r\nv");
+        let cas = cas_of(server.connect(), "probe");
+        server.signal(Signal::TERM);
+        assert!(server.await_exit().success(), "{}", server.log());
+        cas
+    };
+    assert_eq!([run(&[]), run(&[])], [1, 1]);
+    let in_cluster = ["--cluster-state", path_text(&state)];
+    let renumbered = run(&in_cluster);
+    assert!((1 << 29..1 << 31).contains(&renumbered), "{renumbered}");
+    assert_eq!(run(&in_cluster), renumbered);
 }
