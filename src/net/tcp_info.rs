@@ -10,13 +10,12 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::Get;
 use nix::{getsockopt_impl, libc};
 
-/// The start of the kernel's `struct tcp_info`, up to `tcpi_notsent_bytes`.
-type Fields = [u32; NOTSENT_BYTES + 1];
+/// The start of the kernel's `struct tcp_info`, up to `tcpi_last_data_recv`.
+type Fields = [u32; LAST_DATA_RECV + 1];
 
 // Positions in `Fields`.
 const LAST_DATA_SENT: usize = 11;
 const LAST_DATA_RECV: usize = 13;
-const NOTSENT_BYTES: usize = 36;
 
 struct Reader {
     fields: Fields,
@@ -69,9 +68,4 @@ pub(super) fn time_without_output(socket: &impl AsFd) -> Option<Duration> {
 /// The time since the last input has arrived, or else since the handshake.
 pub(super) fn time_without_input(socket: &impl AsFd) -> Option<Duration> {
     field(socket, LAST_DATA_RECV).map(|ms| Duration::from_millis(ms.into()))
-}
-
-/// Whether the kernel holds output for which the client has had no room yet.
-pub(super) fn has_unsent_output(socket: &impl AsFd) -> bool {
-    field(socket, NOTSENT_BYTES).is_some_and(|size| size > 0)
 }

@@ -1,11 +1,9 @@
 //! Takes over the connections that the previous process has kept, see `worker/shutdown.rs`.
 //!
 //! Each becomes a new connection of its listener, with today's settings, and joins the startup queue. One that a new
-//! connection could not replace is dropped, which resets it, so that its client sees an error and connects again.
+//! connection could not replace is closed, so that its client connects again.
 
 use std::net::SocketAddr;
-
-use rustix::net::sockopt::set_socket_linger;
 
 use super::Acceptor;
 use super::listener::Listener;
@@ -18,12 +16,11 @@ impl Acceptor {
     /// Returns the connections in the order of their last input.
     pub(super) fn take_over(&self, parcel: Parcel) -> Vec<QueuedClient> {
         let mut clients = Vec::new();
-        let mut reset_count = 0;
+        let mut closed_count = 0;
         for KeptConnection { socket, listener } in parcel.unpack() {
             if let Some(listener) = self.listeners.iter().find(|it| it.info.id == listener)
                 && self.serves_anonymous_plaintext(listener)
                 && let Some(slot) = self.server.connection_limit.reserve()
-                && set_socket_linger(&socket, None).is_ok()
             {
                 slot.admit();
                 let peer = rustix::net::getpeername(&socket).ok().flatten();
@@ -35,12 +32,12 @@ impl Acceptor {
                     above_limit: false,
                 }));
             } else {
-                reset_count += 1;
+                closed_count += 1;
             }
         }
         let count = clients.len();
         log::info!(
-            "took over the connections of the previous process  count={count} reset={reset_count}"
+            "took over the connections of the previous process  count={count} closed={closed_count}"
         );
         clients.sort_by_key(|client| client.last_input_at);
         clients

@@ -1,7 +1,7 @@
-//! Idle connections outlive a restart, and those that cannot are reset.
+//! Idle connections outlive a restart, and those that cannot are closed.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -50,9 +50,8 @@ fn ask(stream: &mut (impl Read + Write), request: &str, reply: &str) {
 }
 
 #[track_caller]
-fn expect_reset(mut stream: TcpStream) {
-    let read = stream.read(&mut [0]).map_err(|error| error.kind());
-    assert_eq!(read, Err(ErrorKind::ConnectionReset));
+fn expect_close(mut stream: TcpStream) {
+    assert_eq!(stream.read(&mut [0]).expect("no reset"), 0);
 }
 
 /// The addresses of the clients, including the one that asks.
@@ -171,7 +170,7 @@ fn a_request_in_progress_is_finished_before_its_connection_passes() {
 }
 
 #[test]
-fn connections_with_state_of_their_own_are_reset() {
+fn connections_with_state_of_their_own_are_closed() {
     needs!("python3");
     let authority = Authority::new();
     authority.sign("server");
@@ -189,11 +188,11 @@ fn connections_with_state_of_their_own_are_reset() {
 
     let users = text_file("name:secret\n");
     let server = manager.start(&["--keep-memory", "-Y", path_text(users.path())]);
-    expect_reset(anonymous);
+    expect_close(anonymous);
     let login = "set auth 0 0 11\r\nname secret\r\n";
     let logged_in = idle_after(server.address(), login, "STORED\r\n");
     stop(server);
-    expect_reset(logged_in);
+    expect_close(logged_in);
 
     let server = manager.start(&[&flags[..3], &["--tls=preferred", "-o", &words]].concat());
     let address = server.address();
@@ -206,14 +205,14 @@ fn connections_with_state_of_their_own_are_reset() {
     let mut plain = idle(address);
     stop(server);
     for stream in [secured.sock, partial, loading] {
-        expect_reset(stream);
+        expect_close(stream);
     }
     let _server = manager.start(KEEP);
     ask(&mut plain, "mn\r\n", "MN\r\n");
 }
 
 #[test]
-fn a_connection_that_the_new_settings_do_not_admit_is_reset() {
+fn a_connection_that_the_new_settings_do_not_admit_is_closed() {
     needs!("python3");
     let authority = Authority::new();
     authority.sign("server");
@@ -224,7 +223,7 @@ fn a_connection_that_the_new_settings_do_not_admit_is_reset() {
         let client = idle(server.address());
         stop(server);
         let server = manager.start(flags);
-        expect_reset(client);
+        expect_close(client);
         assert!(!manager.listeners().contains(&PARCEL.to_owned()));
         stop(server);
     }
@@ -241,7 +240,7 @@ fn a_connection_that_the_new_settings_do_not_admit_is_reset() {
     stop(server);
     let elsewhere = ["--keep-memory", "-l", "127.0.0.1", "-p", "-1"];
     let _server = manager.supervisor.start(&elsewhere, Vec::new());
-    expect_reset(remote);
+    expect_close(remote);
 }
 
 #[test]
@@ -267,7 +266,7 @@ fn many_connections_pass_as_far_as_the_connection_limit_allows() {
 }
 
 #[test]
-fn connections_wait_out_a_failed_start_and_are_reset_by_a_stop() {
+fn connections_wait_out_a_failed_start_and_are_closed_by_a_stop() {
     needs!("python3");
     let mut manager = FixedPortManager::new();
     let flags = ["--keep-listeners", "-o", "drop_privileges"];
@@ -284,7 +283,7 @@ fn connections_wait_out_a_failed_start_and_are_reset_by_a_stop() {
     ask(&mut client, "get k\r\n", "END\r\n");
     stop(server);
     drop(manager);
-    expect_reset(client);
+    expect_close(client);
 }
 
 #[test]
@@ -310,7 +309,7 @@ fn a_node_that_replicates_keeps_no_connection() {
     let server = manager.start(&["--keep-memory", "--copies=a=dalli", "--cluster-state=state"]);
     let client = idle(server.address());
     stop(server);
-    expect_reset(client);
+    expect_close(client);
 }
 
 #[test]
@@ -339,24 +338,19 @@ fn requests_of_a_restart_are_executed_in_the_order_of_their_arrival() {
     server.connect().ask("get k\r\n", expected);
 }
 
+/// pymemcache's `HashClient` takes a reset for a failure of the server, and then drops requests without an error.
 #[test]
-fn only_a_shutdown_that_saves_items_resets_connections() {
+fn a_shutdown_that_saves_items_resets_no_connection() {
     for flags in [["-e", "FOLDER/memory"], ["--snapshot", "FOLDER/snapshot"]] {
         let server = Server::start(&flags);
         let client = idle(server.address());
-        let mut watcher = idle_after(server.address(), "watch evictions\r\n", "OK\r\n");
         stop(server);
-        expect_reset(client);
-        assert_eq!(watcher.read(&mut [0]).expect("no reset"), 0);
+        expect_close(client);
     }
-    let server = Server::start(&[]);
-    let mut client = idle(server.address());
-    stop(server);
-    assert_eq!(client.read(&mut [0]).expect("no reset"), 0);
 }
 
 #[test]
-fn a_reset_does_not_discard_a_reply_that_its_client_has_yet_to_read() {
+fn a_shutdown_does_not_discard_a_reply_that_its_client_has_yet_to_read() {
     needs!("python3");
     // It fits into the socket of the server, but not into that of the client.
     let value = "v".repeat(500_000);
