@@ -9,6 +9,7 @@
 //! input. The others have had no reply, so their requests may take effect at any later time.
 //!
 //! A connection that the previous process has kept is older than its requests, so it arrives with its last input.
+//! That does not order its earlier requests, see `session/queued.rs`.
 
 use super::Acceptor;
 use super::listener::Listener;
@@ -23,7 +24,13 @@ const QUEUED_COUNT_MAX: usize = 1 << 16;
 
 impl Acceptor {
     pub(super) fn serve_startup_queue(&self, kept: Option<Parcel>) {
-        let mut kept = kept.map_or_else(Vec::new, |parcel| self.take_over(parcel));
+        let kept = kept.map_or_else(Vec::new, |parcel| self.take_over(parcel));
+        *self.shared.queued_writes.lock() = (!kept.is_empty()).then(Default::default);
+        self.accept_and_execute(kept);
+        *self.shared.queued_writes.lock() = None;
+    }
+
+    fn accept_and_execute(&self, mut kept: Vec<QueuedClient>) {
         let mut budget = QUEUED_COUNT_MAX;
         let mut waiting = Vec::new();
         loop {

@@ -107,10 +107,12 @@ impl Worker {
             }
         }
         let arrived_size = client.arrived_size as u64;
+        connection.session.begin_turn(&context);
         self.run_turn(key, if is_closed { u64::MAX } else { arrived_size });
         let Some(connection) = self.connections.get_mut(key) else {
             return;
         };
+        connection.session.end_turn();
         if !has_waited || connection.session.is_abandoned() {
             return;
         }

@@ -338,6 +338,32 @@ fn requests_of_a_restart_are_executed_in_the_order_of_their_arrival() {
     server.connect().ask("get k\r\n", expected);
 }
 
+#[test]
+fn a_quiet_set_does_not_undo_a_later_change_on_another_connection() {
+    needs!("python3");
+    let mut manager = FixedPortManager::new();
+    let mut server = manager.start(KEEP);
+    for (change, other) in [
+        ("delete k noreply\r\n", "VALUE other 0 1\r\n2\r\n"),
+        ("set k 0 0 3 noreply\r\nnew\r\n", "VALUE other 0 1\r\n2\r\n"),
+        ("flush_all noreply\r\n", ""),
+    ] {
+        let [mut early, mut late] = [(); 2].map(|()| idle(server.address()));
+        stop(server);
+        // Its own earlier write is no reason to drop a connection's second one.
+        let requests = "set k 0 0 3 noreply\r\nold\r\nset other 0 0 1 noreply\r\n1\r\n\
+                        set other 0 0 1 noreply\r\n2\r\n";
+        early.write_all(requests.as_bytes()).expect("a peer");
+        // A closed connection has the first turn.
+        late.write_all(change.as_bytes()).expect("a peer");
+        drop(late);
+        server = manager.start(KEEP);
+        ask(&mut early, "get k other\r\n", &format!("{other}END\r\n"));
+        let again = "set k 0 0 1 noreply\r\nv\r\nmg k v\r\n";
+        ask(&mut early, again, "VA 1\r\nv\r\n");
+    }
+}
+
 /// pymemcache's `HashClient` takes a reset for a failure of the server, and then drops requests without an error.
 #[test]
 fn a_shutdown_that_saves_items_resets_no_connection() {
