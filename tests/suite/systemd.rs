@@ -139,6 +139,9 @@ fn a_server_starts_with_its_items_if_its_state_directory_is_full_or_read_only() 
         let mut server = Server::start_through(command, &flags, &unit);
         while !manager.notification().starts_with("READY=1") {}
         server.connect().ask("add k 0 0 1\r\nv\r\n", reply);
+        // `larder cluster join` refuses such a node.
+        let volatile = server.connect().find_stat("stats cluster", "volatile_list");
+        assert_eq!(volatile.is_some(), options != "rw");
         server.signal(Signal::TERM);
         assert!(server.await_exit().success(), "{}", server.log());
         let log = server.log();

@@ -138,8 +138,12 @@ pub(super) struct ListUpdater {
 impl ListUpdater {
     /// Must be called before privileges are dropped. `None` if no cluster option is set.
     pub(super) fn new(config: &Config) -> Result<Option<Self>, StartError> {
-        served_list::check_is_writable(&config.cluster)?;
-        Self::open(config)
+        let is_writable = served_list::check_is_writable(&config.cluster)?;
+        let mut updater = Self::open(config)?;
+        if let Some(updater) = &mut updater {
+            updater.list.is_unwritable = !is_writable;
+        }
+        Ok(updater)
     }
 
     /// Reads the files that the cluster options refer to, without writing any.
@@ -174,6 +178,11 @@ impl ListUpdater {
             sender,
             messages,
         }))
+    }
+
+    /// Whether the list has no source, and the state file cannot take it.
+    pub(super) fn cannot_keep_list(&self) -> bool {
+        self.kind == ClusterSource::None && self.list.is_unwritable
     }
 
     /// Publishes the first list. Call this before clients are served.

@@ -13,17 +13,17 @@ use crate::util::atomic_file::{AtomicFile, STATE_MODE};
 
 const OPTION: &str = "--cluster-state";
 
-/// Checks that the state file can be written. Must be called before the list is published.
+/// Returns false if there is a state file that cannot be written. Must be called before the list is published.
 ///
 /// Only a mistake in the option prevents the start. A node can serve without saving, as it does when its disk fails
 /// later, and a rebalance waits until each node has saved its state.
-pub(super) fn check_is_writable(config: &ClusterConfig) -> Result<(), StartError> {
+pub(super) fn check_is_writable(config: &ClusterConfig) -> Result<bool, StartError> {
     let Some(path) = &config.state_file else {
-        return Ok(());
+        return Ok(true);
     };
     // Dropping the temporary file removes it again.
     let Err(error) = AtomicFile::begin(path, STATE_MODE) else {
-        return Ok(());
+        return Ok(true);
     };
     let is_full = matches!(
         error.kind(),
@@ -36,7 +36,7 @@ pub(super) fn check_is_writable(config: &ClusterConfig) -> Result<(), StartError
     log::warn!(
         "cannot write the state file, which only a node of a cluster needs  file={file} error={error}"
     );
-    Ok(())
+    Ok(false)
 }
 
 pub(super) struct ServedList {
@@ -46,6 +46,8 @@ pub(super) struct ServedList {
     pub(super) at_shutdown: Option<NodeList>,
     /// The state file was written by a node of the same cluster in etcd.
     pub(super) has_state_of_cluster: bool,
+    /// The state file could not be written at startup.
+    pub(super) is_unwritable: bool,
     /// The state file. `None` without `--cluster-state`.
     path: Option<PathBuf>,
     /// Identifies the cluster that the list belongs to: the etcd prefix, or empty for other sources.
@@ -59,6 +61,7 @@ impl ServedList {
             last: None,
             at_shutdown: None,
             has_state_of_cluster: false,
+            is_unwritable: false,
             path: config.state_file.clone(),
             cluster: match config.source() {
                 ClusterSource::Etcd => config.etcd.prefix.clone(),

@@ -94,7 +94,8 @@ impl ClusterReport {
         Self {
             source: endpoint.source(),
             source_error: endpoint.trouble(),
-            is_volatile: shared.settings.at_startup().cluster.has_volatile_list(),
+            is_volatile: shared.cannot_keep_list
+                || shared.settings.at_startup().cluster.has_volatile_list(),
             rebalance: shared.rebalance.shares.summary(shared.clock.uptime()),
             scheme: shared.rebalance.shares.last_scheme.load_full(),
             refusal: shared.refusal(),

@@ -227,7 +227,7 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
             ),
             (
                 "volatile_list",
-                "1 if a restart would lose the node list, because it has neither a source nor `--cluster-state`; otherwise absent",
+                "1 if a restart would lose the node list, because it has neither a source nor a writable `--cluster-state`; otherwise absent",
             ),
             (
                 "rebalance",

@@ -301,7 +301,7 @@ fn expect_can_join(context: &CliContext, node: &Node) -> ClientResult<()> {
             "{address} belongs to a pair, so it cannot join a cluster; remove its `pair` setting first"
         ))),
         Err(report) if report.number("volatile_list") != 0 => Err(ClientError::usage(format!(
-            "{address} would lose the node list in a restart; start it with --cluster-state FILE first"
+            "{address} would lose the node list in a restart; start it with a writable --cluster-state FILE first"
         ))),
         Err(_) => Ok(()),
     }
