@@ -190,6 +190,13 @@ impl ServerControl for Arc<RunningServer> {
             .kill(target, after, &mut |slot| self.close_slot(slot))
     }
 
+    fn close(&self, descriptor: u64) {
+        let descriptor = i32::try_from(descriptor).ok();
+        if let Some(info) = descriptor.and_then(|it| self.connection_table.find(it)) {
+            self.close_client(&info);
+        }
+    }
+
     fn client(&self, descriptor: u64) -> String {
         self.connection_table.client_text(descriptor)
     }

@@ -136,11 +136,24 @@ impl Hub {
         };
     }
 
-    /// Adds a watcher, unless there are too many.
-    pub(super) fn join(&self, store: &Store, id: u64, streams: u32) -> Result<(), ProtocolError> {
+    /// Adds a watcher, unless there are too many. It then takes the place of the oldest whose input has ended, because
+    /// that client may have gone, which only an event would show. `close` gets that watcher's id.
+    pub(super) fn join(
+        &self,
+        store: &Store,
+        id: u64,
+        streams: u32,
+        close: impl FnOnce(u64),
+    ) -> Result<(), ProtocolError> {
         let mut watchers = self.watchers.lock();
         if watchers.len() >= WATCHER_COUNT_MAX {
-            return Err(ProtocolError::WatcherLimit);
+            let ended = watchers.iter().position(|it| it.has_input_ended);
+            // Under this lock, the watcher cannot leave, so no other connection has got its id.
+            close(
+                watchers
+                    .remove(ended.ok_or(ProtocolError::WatcherLimit)?)
+                    .id,
+            );
         }
         watchers.push(Watcher {
             id,

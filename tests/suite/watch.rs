@@ -120,6 +120,22 @@ fn a_watcher_whose_input_has_ended_gets_events_until_it_has_gone() {
 }
 
 #[test]
+fn at_the_limit_a_watcher_takes_the_place_of_one_whose_input_has_ended() {
+    let server = Server::start(&[]);
+    let watch = |reply| {
+        let mut watcher = server.connect();
+        watcher.ask("watch evictions\r\n", reply);
+        watcher
+    };
+    let mut watchers: Vec<_> = (0..20).map(|_| watch("OK\r\n")).collect();
+    watchers[5].finish_sending();
+    assert_eq!(watchers[5].line(), INPUT_END);
+    let _newest = watch("OK\r\n");
+    watchers[5].expect_close();
+    watch("WATCHER_TOO_MANY log watcher limit reached\r\n");
+}
+
+#[test]
 fn a_watcher_that_has_gone_is_closed_without_any_event() {
     let server = Server::start(&["-l", "FOLDER/unix"]);
     let mut client = server.connect();
