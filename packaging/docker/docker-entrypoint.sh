@@ -57,7 +57,10 @@ larderd | memcached)
 	# the name memcached it accepts that combination. The real start reports any error.
 	if (exec -a memcached "$program" --print-config "${@:2}" < /dev/null 2> /dev/null) |
 		grep -qE '^unix-socket .* # (command line|environment [A-Z_]+)$'; then
-		set -- "$@" -p 0 -U 0
+		# The last value of an option counts, and options end at `--`.
+		count=1
+		while [ "$count" -lt $# ] && [ "${*:count+1:1}" != -- ]; do count=$((count + 1)); done
+		set -- "${@:1:count}" -p 0 -U 0 "${@:count+1}"
 	fi
 	;;
 esac

@@ -926,6 +926,7 @@ fn a_socket_closes_the_ports_of_the_image_as_in_memcached() {
     for arguments in [
         "-s /x",
         "-vs /x",
+        "--print-config -s /x --",
         "-p 5 -U 5 -a 0777 -s /x",
         "-s/x -l ::1",
         "larderd --unix-socket=/x",
