@@ -11,9 +11,7 @@
 //! ignore those that they do not use. Replies return flags in the order of the request.
 
 use crate::limits::{META_TOKEN_COUNT_MAX, OPAQUE_SIZE_MAX};
-use crate::store::{
-    Arithmetic, Delete, Fetch, FlashValue, GraceRole, HashedKey, Hit, ItemInfo, Put, PutMode,
-};
+use crate::store::{Arithmetic, Delete, Fetch, FlashValue, GraceRole, Hit, ItemInfo, Put, PutMode};
 use crate::time::{Expiry, Now};
 
 use super::error::ProtocolError;
@@ -316,7 +314,7 @@ pub(super) fn decode<'a>(
 pub(super) fn push_hit(
     out: &mut Vec<u8>,
     flags: &[u8],
-    key: &HashedKey<'_>,
+    key: &[u8],
     with_value: bool,
     hit: &Hit<'_>,
     now: Now,
@@ -332,13 +330,7 @@ pub(super) fn push_hit(
         b't' => Some(ReplyField::Ttl(hit.expiry_before().ttl_s(now))),
         _ => None,
     };
-    push_flags(
-        out,
-        flags,
-        key.bytes,
-        key.binary || hit.binary_key(),
-        fields,
-    );
+    push_flags(out, flags, key, hit.binary_key(), fields);
     // Clients rely on the order `Z`, `X`, `W`.
     if hit.token_sent() && !hit.won() {
         out.extend_from_slice(b" Z");
@@ -398,7 +390,7 @@ pub fn push_flags(
                 out.extend_from_slice(value);
             }
             b'T' => is_touched = true,
-            b'k' => push_key(out, key, binary),
+            b'k' => push_key(out, key, binary, flags),
             _ => match fields(flag, is_touched) {
                 Some(ReplyField::Number(number)) => {
                     out.extend_from_slice(&[b' ', flag]);
@@ -415,9 +407,11 @@ pub fn push_flags(
     }
 }
 
-fn push_key(out: &mut Vec<u8>, key: &[u8], binary: bool) {
+/// Finds `b` in the flags itself, because passing that to every reply would cost an `mg` 0.7% more instructions.
+fn push_key(out: &mut Vec<u8>, key: &[u8], binary: bool, flags: &[u8]) {
     out.extend_from_slice(b" k");
-    if binary || is_unprintable(key) {
+    let is_requested = || flags.contains(&b'b') && FlagTokens(flags).any(|(flag, _)| flag == b'b');
+    if binary || is_unprintable(key) || is_requested() {
         key::push_base64(out, key);
         out.extend_from_slice(b" b");
     } else {

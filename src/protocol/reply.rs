@@ -37,7 +37,7 @@ impl ReplyStyle<'_> {
                 let with_value = self.with_value && !self.is_same(hit.cas_before(), flags);
                 // Pass a clone, because taking the address of `hit` would force the compiler to keep it on the stack.
                 // This way `hit` can stay in registers in the text and binary arms.
-                meta::push_hit(out, flags, key, with_value, &hit.clone(), now);
+                meta::push_hit(out, flags, key.bytes, with_value, &hit.clone(), now);
                 return with_value;
             }
             ReplyProtocol::Binary(header) => {
