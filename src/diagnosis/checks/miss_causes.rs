@@ -193,6 +193,8 @@ fn explain_loss(
         Some(_) => group,
         None => &traffic.total,
     };
+    let covers = |prefix: &KeyName| group.prefix_bytes().starts_with(prefix.bytes());
+    let whole_flush = || has_recent_flush_of(metrics, covers).then(|| flush_prefix(traffic, group));
     match cause {
         Some(MissCause::Evicted) => Some(eviction(metrics)),
         Some(MissCause::FlushAll) => Some(flush_all(metrics)),
@@ -201,21 +203,24 @@ fn explain_loss(
         Some(MissCause::Expired) => {
             stopped_writer(group).or_else(|| Some(expiry(metrics, sampled)))
         }
-        // The sample can lack the flushed keys, or take them for absent ones. A flush of the whole prefix is evidence
-        // enough.
-        None | Some(MissCause::NewKey | MissCause::Unwritten) => {
-            let covers = |prefix: &KeyName| group.prefix_bytes().starts_with(prefix.bytes());
-            has_recent_flush_of(metrics, covers).then(|| flush_prefix(traffic, group))
-        }
+        // A prefix with few keys may have none in the sample, but a flush of the whole prefix is evidence enough.
+        None => whole_flush(),
+        // The sample can take flushed keys for absent ones. But a deploy may also flush and then change its keys, so
+        // the flush must not make the misses look harmless.
+        Some(MissCause::NewKey | MissCause::Unwritten) => whole_flush().map(|it| Explanation {
+            kind: CauseKind::Uncertain,
+            ..it
+        }),
     }
 }
 
-/// Whether such a prefix was flushed in time to have caused the misses.
+/// Whether such a prefix was flushed when the hit ratio fell, or at all if it has not fallen.
 fn has_recent_flush_of(metrics: &ServerMetrics, is_wanted: impl Fn(&KeyName) -> bool) -> bool {
-    let fall_s = metrics.trends.hit_ratio_drop.map_or(0, |fall| fall.since_s);
+    let fall_s = metrics.trends.hit_ratio_drop.map(|fall| fall.since_s);
     let mut flushes = metrics.traffic.iter().flat_map(|traffic| &traffic.flushes);
     flushes.any(|it| {
-        it.prefix.as_ref().is_some_and(&is_wanted) && it.first_s + FLUSH_MARGIN_S >= fall_s
+        let ages_s = it.last_s.saturating_sub(FLUSH_MARGIN_S)..=it.first_s + FLUSH_MARGIN_S;
+        it.prefix.as_ref().is_some_and(&is_wanted) && fall_s.is_none_or(|it| ages_s.contains(&it))
     })
 }
 

@@ -153,6 +153,20 @@ fn a_flush_explains_misses_whose_keys_the_sample_lacks() {
 }
 
 #[test]
+fn a_flush_does_not_hide_a_deploy_that_has_changed_the_keys() {
+    let without_flush = server(99, 30, MissCause::NewKey);
+    let expected = find(&without_flush, "hits").unwrap();
+    for age_s in [45, 250] {
+        let mut metrics = server(99, 30, MissCause::NewKey);
+        let prefix = traffic(&mut metrics).prefixes[0].prefix.clone().unwrap();
+        flush(&mut metrics, &prefix, age_s);
+        let found = find(&metrics, "hits").unwrap();
+        assert_eq!(found.severity, expected.severity, "{}", found.seen);
+        assert_eq!(found.seen == expected.seen, age_s == 250, "{}", found.seen);
+    }
+}
+
+#[test]
 fn misses_that_have_ended_are_a_note_without_a_cause() {
     let mut metrics = server(5, 5, MissCause::Expired);
     traffic(&mut metrics).prefixes.clear();
