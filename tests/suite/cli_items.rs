@@ -397,6 +397,14 @@ fn invisible_characters_in_keys_are_escaped_and_the_printed_keys_work() {
         let json: serde_json::Value = serde_json::from_str(&text).expect("JSON");
         assert!(keys.iter().any(|key| json["key"] == **key), "{text}");
     }
+    for stray in ["a ", "a\r", "a b"] {
+        larder_fails(
+            &address,
+            &["flush", "--prefix", stray],
+            2,
+            "--prefix base64:",
+        );
+    }
     // The prefix `a`, U+200B and a colon, as reports print it.
     larder_ok(&address, &["flush", "--prefix", "base64:YeKAizo="]);
     larder_fails(&address, &["get", &keys[1]], 1, "not found");

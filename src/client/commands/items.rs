@@ -90,7 +90,7 @@ pub(crate) struct Count {
 #[derive(Args)]
 pub(crate) struct Flush {
     /// Only items whose key begins with this text, without asking for confirmation
-    #[arg(long, value_name = "TEXT", value_parser = Prefix::parse)]
+    #[arg(long, value_name = "TEXT", value_parser = prefix_without_spaces)]
     prefix: Option<Prefix>,
     /// Delay in seconds; with several servers, stagger them by this much
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = whole_seconds)]
@@ -151,6 +151,17 @@ fn whole_seconds(text: &str) -> Result<u32, String> {
         .ok()
         .or_else(|| u32::try_from(duration()?.as_secs()).ok())
         .ok_or_else(|| "expected whole seconds, such as 90, 5m, 2h or 7d".to_owned())
+}
+
+/// A stray space or line end would make a flush succeed without deleting anything.
+fn prefix_without_spaces(text: &str) -> Result<Prefix, String> {
+    if text.contains(|one: char| one == ' ' || one.is_ascii_control()) {
+        let encoded = shown(text.as_bytes());
+        return Err(format!(
+            "it has a space or a control character; if the keys have that too, use `--prefix {encoded}`"
+        ));
+    }
+    Prefix::parse(text)
 }
 
 /// Parses a TTL into the protocol's `exptime`. A plain number is passed through, so above 30 days it means a Unix time.
