@@ -2,6 +2,8 @@
 //!
 //! Each result has the form of one server's report, so that the same code prints both.
 
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+
 use super::stats::larderd_report;
 use crate::client::output::grouping::group_by;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
@@ -26,10 +28,11 @@ impl Part {
         let report = larderd_report(connection, group)?;
         let settings = connection.stats_if_any(&[b"settings"])?;
         let cluster = connection.stats_if_any(&[b"cluster"])?;
+        let delimiter = settings.get("stat_key_prefix").unwrap_or(":");
         Ok(Self {
             server: server.to_string(),
-            report,
-            delimiter: settings.get("stat_key_prefix").unwrap_or(":").into(),
+            report: with_delimiters(report, delimiter),
+            delimiter: delimiter.into(),
             replica_count: cluster
                 .number("copies_replicas")
                 .max(cluster.number("pair_replicas")),
@@ -42,6 +45,27 @@ impl Part {
         let prefix = row.whole_prefix();
         prefix == parent.whole_prefix() || prefix.starts_with(&start)
     }
+}
+
+/// During a rolling upgrade, the rows of release 0.14.0 lack their delimiter, and would not merge with the others.
+fn with_delimiters(report: Report, delimiter: &str) -> Report {
+    if report
+        .0
+        .iter()
+        .any(|(name, _)| name.ends_with(":delimiter"))
+    {
+        return report;
+    }
+    let encoded = percent_encode(delimiter.as_bytes(), NON_ALPHANUMERIC).to_string();
+    let mut completed = Report::default();
+    for (name, value) in report.0 {
+        let row = name.strip_suffix(":prefix").filter(|_| !value.is_empty());
+        completed.add(name.clone(), &value);
+        if let Some(row) = row {
+            completed.add(format!("{row}:delimiter"), &encoded);
+        }
+    }
+    completed
 }
 
 /// Reads a group of `stats` from all servers, and prints what `text` makes of those that have answered.
@@ -129,7 +153,7 @@ fn ranked<'a>(
     count: usize,
 ) -> Vec<Entry<'a>> {
     let named = rows.map(|(part, row)| {
-        let id = (row.get(name).unwrap_or_default(), row.get("delimiter"));
+        let id = (row.get(name).unwrap_or_default(), row.bytes("delimiter"));
         (id, (part, row))
     });
     let entries = group_by(named).into_iter();
@@ -339,5 +363,11 @@ mod tests {
             "shop:a: 120, shop:b: 60, shop-x: 10, shop: 180"
         );
         assert_eq!(merged(part(&[("shop", 70)])), "shop: 160, shop-x: 5");
+        let mut old = part(&[("shop", 70)]);
+        old.report
+            .0
+            .retain(|(name, _)| !name.ends_with("delimiter"));
+        old.report = with_delimiters(old.report, ":");
+        assert_eq!(merged(old), "shop: 160, shop-x: 5");
     }
 }
