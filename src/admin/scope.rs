@@ -17,7 +17,7 @@ pub(super) enum Subject {
 pub(super) fn notice(shared: &Shared, subject: Subject, arguments: &str) -> Option<Notice> {
     let (nodes, address) = match (shared.pair_status(), subject) {
         (Some(_), Subject::Items) => return None,
-        (Some(pair), Subject::Process) => ("both nodes".to_owned(), pair.member.primary.address()),
+        (Some(pair), Subject::Process) => ("both nodes".to_owned(), pair.member.own().address()),
         (None, _) => {
             let view = shared.endpoint.view();
             let listed @ [first, _, ..] = view.nodes() else {

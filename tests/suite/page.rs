@@ -184,7 +184,10 @@ fn a_standby_speaks_only_for_itself() {
     );
     let reply = standby.post("/api/v1/verbosity?level=1").body;
     assert!(
-        reply.contains("only this node. For both nodes, run: larder "),
+        reply.contains(&format!(
+            "only this node. For both nodes, run: larder -s 127.0.0.1:{} ",
+            ports[1]
+        )),
         "{reply}"
     );
     drop(primary);

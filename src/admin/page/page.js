@@ -12,6 +12,7 @@
   const SPAN_MIN_S = 20;
   // How long a legend shows the last value of a series that has no newer one. The tiles also cover a minute.
   const RECENT_S = 60;
+  const OTHER_VERSION = 'another version of larderd';
   const TOKEN_REQUIRED = 'token required';
   // With this header, a wrong token does not open the browser's password dialog, which the timeout would close again.
   const SCRIPT_HEADER = ['X-Requested-With', 'XMLHttpRequest'];
@@ -158,6 +159,9 @@
     enable(now);
     now.querySelectorAll('table').forEach(arrange);
     const shown = find(part.id);
+    if (!shown) {
+      throw new Error(OTHER_VERSION);
+    }
     const focused = document.activeElement;
     const control = shown.contains(focused.closest('table')) ? focused.cloneNode(true) : null;
     merge(shown, now);
@@ -639,9 +643,10 @@
       return;
     }
     const words = problem[0].toUpperCase() + problem.slice(1);
-    const advice = problem === TOKEN_REQUIRED
-      ? 'Reload the page, and enter the new token as the password.'
-      : 'Retrying. On its host, systemctl status larderd shows the reason.';
+    const advice = {
+      [TOKEN_REQUIRED]: 'Reload the page, and enter the new token as the password.',
+      [OTHER_VERSION]: 'Reload the page.',
+    }[problem] ?? 'Retrying. On its host, systemctl status larderd shows the reason.';
     setText(find('live'), `${words} since ${clock(state.updated, true)}. ${advice}`);
     document.title = `${words} - ${title}`;
   }
