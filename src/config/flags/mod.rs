@@ -117,6 +117,8 @@ mod process;
 pub(crate) mod silence;
 mod tls;
 
+use std::borrow::Cow;
+
 use super::Config;
 use super::value::Result;
 
@@ -287,13 +289,13 @@ impl Setting {
     }
 
     /// The value of that line.
-    pub(super) fn stat_value(&self, config: &Config) -> Option<String> {
+    pub(super) fn stat_value(&self, config: &Config) -> Option<Cow<'static, str>> {
         let stat = self.stat_line()?;
         let text = stat.value.unwrap_or(self.show)(config);
         Some(if text.is_empty() {
-            stat.absent.to_owned()
+            stat.absent.into()
         } else {
-            text
+            text.into()
         })
     }
 
