@@ -106,7 +106,7 @@ impl Store {
         self.newest_sequence() >= LARGE_SEQUENCE
     }
 
-    /// Renumbers all items, from a position that is derived from `random`. A CAS value that a client has assigned stays.
+    /// Renumbers all items, from a position that is derived from `random`. Assigned CAS values stay.
     ///
     /// Must be called after the items are loaded, and before anything else is stored or any prefix is flushed.
     /// Maintenance may be running. `each_shard` calls its argument with the number of each shard, on any threads.

@@ -50,7 +50,7 @@ fn ask(stream: &mut (impl Read + Write), request: &str, reply: &str) {
 }
 
 #[track_caller]
-fn expect_close(mut stream: TcpStream) {
+fn expect_close(mut stream: impl Read) {
     assert_eq!(stream.read(&mut [0]).expect("no reset"), 0);
 }
 
@@ -204,9 +204,9 @@ fn connections_with_state_of_their_own_are_closed() {
     let loading = idle_after(address, "bulk_load 0\r\n", "OK\r\n");
     let mut plain = idle(address);
     stop(server);
-    for stream in [secured.sock, partial, loading] {
-        expect_close(stream);
-    }
+    expect_close(secured);
+    expect_close(partial);
+    expect_close(loading);
     let _server = manager.start(KEEP);
     ask(&mut plain, "mn\r\n", "MN\r\n");
 }
@@ -261,7 +261,7 @@ fn many_connections_pass_as_far_as_the_connection_limit_allows() {
     }
     stop(server);
     let _server = manager.start(&["--keep-memory", "-c", "300"]);
-    pool.retain_mut(|client| client.write_all(b"mn\r\n").is_ok() && client.read(&mut [0]).is_ok());
+    pool.retain_mut(|it| it.write_all(b"mn\r\n").is_ok() && it.read_exact(&mut [0]).is_ok());
     assert_eq!(pool.len(), 300);
 }
 
