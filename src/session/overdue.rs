@@ -170,7 +170,7 @@ fn reject_late_put(
 }
 
 /// Whether a request is meant to end an item. Its conditions are ignored, because the item may not be recovered yet.
-fn ends_item(operation: &Operation, now: Now) -> bool {
+pub(super) fn ends_item(operation: &Operation, now: Now) -> bool {
     match operation {
         Operation::Delete(_) => true,
         Operation::Put(put) => {

@@ -364,6 +364,33 @@ fn a_quiet_set_does_not_undo_a_later_change_on_another_connection() {
     }
 }
 
+#[test]
+fn quiet_conditional_writes_undo_nothing_and_increments_add_up() {
+    needs!("python3");
+    let mut manager = FixedPortManager::new();
+    let server = manager.start(KEEP);
+    let keys = ["add", "replace", "append", "incr", "lock", "sum"];
+    for key in keys {
+        let set = format!("set {key} 0 0 1\r\n1\r\n");
+        server.connect().ask(set, "STORED\r\n");
+    }
+    let [mut early, mut late] = [(); 2].map(|()| idle(server.address()));
+    stop(server);
+    let requests = "add add 0 0 1 noreply\r\n2\r\nreplace replace 0 0 1 noreply\r\n2\r\n\
+                    append append 0 0 1 noreply\r\n2\r\nincr incr 5 noreply\r\n\
+                    add lock 0 0 1 noreply\r\n2\r\nincr sum 2 noreply\r\n";
+    early.write_all(requests.as_bytes()).expect("a peer");
+    let sets = keys[1..5]
+        .iter()
+        .map(|key| format!("set {key} 0 0 1 noreply\r\n3\r\n"));
+    let sets: String = sets.collect();
+    write!(late, "delete add noreply\r\n{sets}incr sum 4 noreply\r\n").expect("a peer");
+    drop(late);
+    let _server = manager.start(KEEP);
+    let values = "VALUE lock 0 1\r\n3\r\nVALUE sum 0 1\r\n7\r\nEND\r\n";
+    ask(&mut early, &format!("get {}\r\n", keys.join(" ")), values);
+}
+
 /// pymemcache's `HashClient` takes a reset for a failure of the server, and then drops requests without an error.
 #[test]
 fn a_shutdown_that_saves_items_resets_no_connection() {
