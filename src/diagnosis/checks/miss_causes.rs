@@ -205,9 +205,10 @@ fn explain_loss(
         }
         // A prefix with few keys may have none in the sample, but a flush of the whole prefix is evidence enough.
         None => whole_flush(),
-        // The sample can take flushed keys for absent ones. But a deploy may also flush and then change its keys, so
-        // the flush must not make the misses look harmless.
-        Some(MissCause::NewKey | MissCause::Unwritten) => whole_flush().map(|it| Explanation {
+        Some(MissCause::NewKey) => None,
+        // The sample can take flushed keys for absent ones. That is a guess, so it must not make the misses look
+        // harmless.
+        Some(MissCause::Unwritten) => whole_flush().map(|it| Explanation {
             kind: CauseKind::Uncertain,
             ..it
         }),

@@ -122,7 +122,7 @@ fn a_flush_explains_misses_whose_keys_the_sample_lacks() {
     for (own, flushed, cause, is_named) in [
         ("big one:", "big one:", None, true),
         ("\u{1}a:", "\u{1}", None, true),
-        ("user:", "user:", Some(MissCause::NewKey), true),
+        ("user:", "user:", Some(MissCause::NewKey), false),
         ("user:", "user:", Some(MissCause::Unwritten), true),
         ("user:", "user:42:", None, true),
         ("user:", "user:42:", Some(MissCause::NewKey), false),
@@ -154,15 +154,18 @@ fn a_flush_explains_misses_whose_keys_the_sample_lacks() {
 
 #[test]
 fn a_flush_does_not_hide_a_deploy_that_has_changed_the_keys() {
-    let without_flush = server(99, 30, MissCause::NewKey);
-    let expected = find(&without_flush, "hits").unwrap();
-    for age_s in [45, 250] {
-        let mut metrics = server(99, 30, MissCause::NewKey);
+    for (cause, age_s, is_blamed) in [
+        (MissCause::NewKey, 45, false),
+        (MissCause::Unwritten, 45, true),
+        (MissCause::Unwritten, 250, false),
+    ] {
+        let mut metrics = server(99, 30, cause);
+        let expected = find(&metrics, "hits").unwrap();
         let prefix = traffic(&mut metrics).prefixes[0].prefix.clone().unwrap();
         flush(&mut metrics, &prefix, age_s);
         let found = find(&metrics, "hits").unwrap();
-        assert_eq!(found.severity, expected.severity, "{}", found.seen);
-        assert_eq!(found.seen == expected.seen, age_s == 250, "{}", found.seen);
+        assert_eq!(found.seen != expected.seen, is_blamed, "{}", found.seen);
+        assert!(found.severity >= expected.severity, "{}", found.seen);
     }
 }
 
