@@ -80,7 +80,13 @@ impl Settings {
     /// Whether a command has changed a setting that no reload can change.
     pub(crate) fn has_override(&self, setting: &flags::Setting) -> bool {
         let first = self.first_published.get().map_or(&self.at_startup, |it| it);
-        !setting.is_reloadable() && (setting.show)(first) != (setting.show)(&self.effective())
+        // `stats detail on` makes the default delimiter explicit, which is no change.
+        let value = |config| match (setting.show)(config) {
+            shown if shown.is_empty() => setting.default.unwrap_or_default().to_owned(),
+            shown => shown,
+        };
+        let effective = self.effective();
+        !setting.is_reloadable() && value(first) != value(&effective)
     }
 
     pub(crate) fn replication_credentials(&self) -> ClientCredentials {

@@ -152,6 +152,7 @@ fn a_change_that_needs_a_restart_fails_every_reload_until_it_is_undone() {
     let server = Server::start_bare_with(&flags, &environment);
     while !supervisor.notification().starts_with("READY=1") {}
     let mut client = server.connect();
+    client.ask("stats detail on\r\n", "OK\r\n");
     let changes = [
         ("port 0\nudp-port -1", "port,udp-port"),
         ("unix-mask 777", "unix-mask"),
@@ -159,6 +160,7 @@ fn a_change_that_needs_a_restart_fails_every_reload_until_it_is_undone() {
         ("admin 127.0.0.1:0", "admin"),
         ("-f 2", "slab-growth-factor"),
         ("-D :", "prefix-delimiter"),
+        ("-D /", "prefix-delimiter"),
     ];
     for (limit, (change, names)) in (100..).zip(changes) {
         let edit = |lines| fs::write(config.path(), format!("{ANY_PORT}-c {limit}\n{lines}\n"));
