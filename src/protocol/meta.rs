@@ -390,7 +390,7 @@ pub fn push_flags(
                 out.extend_from_slice(value);
             }
             b'T' => is_touched = true,
-            b'k' => push_key(out, key, binary, flags),
+            b'k' => push_key(out, key, binary),
             _ => match fields(flag, is_touched) {
                 Some(ReplyField::Number(number)) => {
                     out.extend_from_slice(&[b' ', flag]);
@@ -407,11 +407,9 @@ pub fn push_flags(
     }
 }
 
-/// Finds `b` in the flags itself, because passing that to every reply would cost an `mg` 0.7% more instructions.
-fn push_key(out: &mut Vec<u8>, key: &[u8], binary: bool, flags: &[u8]) {
+fn push_key(out: &mut Vec<u8>, key: &[u8], binary: bool) {
     out.extend_from_slice(b" k");
-    let is_requested = || flags.contains(&b'b') && FlagTokens(flags).any(|(flag, _)| flag == b'b');
-    if binary || is_unprintable(key) || is_requested() {
+    if binary || is_unprintable(key) {
         key::push_base64(out, key);
         out.extend_from_slice(b" b");
     } else {
