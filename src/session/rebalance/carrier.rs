@@ -305,7 +305,7 @@ impl<'a> LinkCarrier<'a> {
             .upload
             .map(|upload| writer.finish_upload(&put, upload).status);
         if status == Some(PutStatus::Stored) {
-            store.backdate(&key, None, large.head.idle_s, writer.now);
+            store.backdate(&key, large.head.idle_s, writer.now);
             self.mark_if_stale(&large.key, large.head);
         } else {
             writer.delete(&Delete::default());

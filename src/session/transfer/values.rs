@@ -277,7 +277,7 @@ impl Shared {
         }
         if status == PutStatus::Stored && idle_s > 0 {
             // The engine's lock for this key keeps clients from writing it meanwhile.
-            self.store.backdate(&key, None, idle_s, writer.now);
+            self.store.backdate(&key, idle_s, writer.now);
         }
         status == PutStatus::Stored
     }

@@ -15,7 +15,7 @@ const SESSION_COUNT: u32 = 2500;
 
 fn arrive(store: &Store, key: &str, value: &[u8], idle_s: u32, now: Now) {
     set(store, key.as_bytes(), value, now);
-    assert!(store.backdate(&store.key(key.as_bytes()), None, idle_s, now));
+    assert!(store.backdate(&store.key(key.as_bytes()), idle_s, now));
 }
 
 fn has(store: &Store, key: &str, now: Now) -> bool {
@@ -163,7 +163,7 @@ fn idle_sessions_outlast_old_pages_that_move_to_a_full_store() {
             // A migration sends the idle times in a later request.
             run_maintenance(&store, now);
             for number in numbers {
-                store.backdate(&store.key(&key(number)), None, number * 37 % 45, now);
+                store.backdate(&store.key(&key(number)), number * 37 % 45, now);
             }
         }
         write_pages(&store, 80..120);
