@@ -218,22 +218,6 @@ fn doctor_says_why_a_connection_was_closed() {
     }
 }
 
-#[test]
-fn the_daemons_own_estimate_does_not_favor_the_newest_items() {
-    larder_test_support::long_running!();
-    let server = Server::start(&[]);
-    fill(&server, 20_000);
-    let percent = || {
-        let percent = server
-            .connect()
-            .find_stat("stats sizing", "compressible_percent")?;
-        percent.parse::<u64>().ok().filter(|it| *it > 110)
-    };
-    assert!(wait_until(|| percent().is_some()));
-    // Half of the items do not shrink, so at most twice as many fit.
-    assert!(percent().is_none_or(|it| it < 200), "{:?}", percent());
-}
-
 fn doctor(server: &Server, words: &[&str]) -> String {
     let output = larder(
         &server.address().to_string(),

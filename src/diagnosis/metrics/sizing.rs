@@ -9,7 +9,6 @@ stats_table! {
         compresses: bool,
         block: Option<CompressionBlock> = "acl_",
         compressed_items_percent: Option<u64>,
-        compressible_percent: Option<u64>,
         sampled_one_in: Option<u64>,
         sampled_keys: Option<u64>,
         gets_per_s: Option<f64>,

@@ -441,10 +441,6 @@ const LINES: &[(&str, &[(&str, &str)])] = &[
                 "number of items that would fit if all values were compressed, as a percentage of the current item count. 150 means that 50% more items would fit. Absent until enough values have been sampled",
             ),
             (
-                "compressible_percent",
-                "internal estimate for rebalancing. For sizing, use `compressed_items_percent`",
-            ),
-            (
                 "acl_prefix_users",
                 "number of users whose ACL has key prefixes, or `+@write` without `+@read`. Any such ACL disables the compression of small values",
             ),

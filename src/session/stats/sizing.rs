@@ -6,7 +6,6 @@ use crate::session::Shared;
 /// `stats sizing`. The estimates are omitted until enough requests have been sampled.
 pub(crate) fn sizing(shared: &Shared) -> SizingStats {
     let store = &shared.store;
-    let remaining_gain = store.compression_potential(shared.clock.now());
     let report = store.sizing();
     let sizes = report.iter().flat_map(|report| &report.sizes);
     let sizes = sizes.map(|size| SizingMetrics {
@@ -17,7 +16,6 @@ pub(crate) fn sizing(shared: &Shared) -> SizingStats {
     });
     let mut stats = SizingStats {
         compresses: store.compresses(),
-        compressible_percent: remaining_gain,
         sampled_one_in: report.map(|report| report.one_in),
         sampled_keys: report.map(|report| report.keys),
         gets_per_s: report.map(|report| report.gets_per_s),
@@ -31,7 +29,8 @@ pub(crate) fn sizing(shared: &Shared) -> SizingStats {
     } else {
         // The gain is relative to the current item count. If some values are already compressed, this is only what
         // compressing the rest would add.
-        stats.compressed_items_percent = store.compression_gain().or(remaining_gain);
+        let remaining_gain = || store.compression_potential(shared.clock.now());
+        stats.compressed_items_percent = store.compression_gain().or_else(remaining_gain);
     }
     stats
 }

@@ -123,6 +123,23 @@ pub(crate) fn fill(store: &Store, numbers: std::ops::Range<usize>) {
 }
 
 #[test]
+fn the_estimate_does_not_favor_the_newest_items() {
+    larder_test_support::long_running!();
+    let store = compressing(64);
+    for number in 0..10_000 {
+        let value = noise(&store, number, page(number).len());
+        set(&store, format!("blob:{number}").as_bytes(), &value, NOW);
+    }
+    fill(&store, 0..10_000);
+    let percent = (10..600).map(later).find_map(|now| {
+        run_maintenance(&store, now);
+        store.compression_potential(now).filter(|it| *it > 110)
+    });
+    // Half of the items do not shrink, so at most twice as many fit.
+    assert!(percent.is_some_and(|it| it < 200), "{percent:?}");
+}
+
+#[test]
 fn cold_values_are_compressed_once_free_memory_is_short() {
     larder_test_support::long_running!();
     let compressing = compressing(8);
