@@ -28,7 +28,7 @@ for program in larder larderd; do
     strip --strip-debug "$stage/programs/bin/$program"
     put_as "data/share/bash-completion/completions/$program" "$generated/$program.bash"
 done
-for script in await-memcached own-folders restart-running; do
+for script in await-memcached restart-running; do
     put_as "programs/lib/larder/$script" "packaging/$script.sh" 755
 done
 

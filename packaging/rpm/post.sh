@@ -2,7 +2,6 @@ systemd-sysusers larder.conf || :
 # For instances, if larderd.service has never run.
 [ -d /var/lib/larder ] || install -d -m 0751 -o larder -g larder /var/lib/larder || :
 systemd-tmpfiles --create larder.conf || :
-/usr/lib/larder/own-folders || :
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload || :
 fi
