@@ -26,7 +26,6 @@ figures: ## Print the tables of docs/performance.md, and draw the README's chart
 	$(MAKE) --no-print-directory hit-ratio TRACE=twitter ARGS=
 
 compare: deps $(VALUES)/.ready ## Compare speed and memory with memcached and Valkey; PEER=FILE and VALKEY=FILE select them
-	@$(INSTALL) valgrind
 	PEER="$(PEER)" VALKEY="$(VALKEY)" $(CARGO) bench --locked --bench compare -- $(ARGS)
 
 hit-ratio: $(filter $(TWITTER_TRACE),$(TRACE_FILE))

@@ -19,7 +19,7 @@ pub(crate) struct Client {
     connection: Connection,
     /// memcached refuses a few sets while it moves a page. larderd must store everything.
     may_refuse: bool,
-    /// Storage commands whose replies have not been read.
+    /// Sets whose replies have not been read.
     queued: usize,
     key: Vec<u8>,
 }
@@ -47,24 +47,10 @@ impl Client {
         }
     }
 
-    /// Sends a command whose reply must be `OK` or `DELETED`.
-    pub(crate) fn command(&mut self, line: &str) -> io::Result<()> {
-        write!(self.connection.output, "{line}\r\n")?;
-        self.connection.exchange(1, |reply| match reply {
-            ClientReply::Stored | ClientReply::Other(b"OK" | b"DELETED") => Ok(true),
-            other => Err(unexpected(&other)),
-        })
-    }
-
-    /// Queues a storage command, such as `set` or `append`, for [`Self::send_queued`].
-    pub(crate) fn queue(
-        &mut self,
-        verb: &str,
-        items: &impl Items,
-        number: u64,
-        value: &[u8],
-    ) -> io::Result<()> {
-        write!(self.connection.output, "{verb} ")?;
+    /// Queues a set for [`Self::send_queued`].
+    pub(crate) fn queue_set(&mut self, items: &impl Items, number: u64) -> io::Result<()> {
+        let value = items.value(number);
+        self.connection.output.extend_from_slice(b"set ");
         items.write_key(number, &mut self.connection.output);
         write!(
             self.connection.output,
@@ -78,25 +64,15 @@ impl Client {
         Ok(())
     }
 
-    /// Sends the queued commands, and returns the positions of those that stored nothing.
-    pub(crate) fn send_queued(&mut self) -> io::Result<Vec<usize>> {
+    /// Sends the queued sets, and verifies their replies.
+    pub(crate) fn send_queued(&mut self) -> io::Result<()> {
         let count = std::mem::take(&mut self.queued);
         let may_refuse = self.may_refuse;
-        let mut not_stored = Vec::new();
-        let mut position = 0;
-        self.connection.exchange(count, |reply| {
-            match reply {
-                ClientReply::Stored => {}
-                ClientReply::Other(b"NOT_STORED") => not_stored.push(position),
-                ClientReply::Other(line) if may_refuse && line.starts_with(b"SERVER_ERROR") => {
-                    not_stored.push(position);
-                }
-                other => return Err(unexpected(&other)),
-            }
-            position += 1;
-            Ok(true)
-        })?;
-        Ok(not_stored)
+        self.connection.exchange(count, |reply| match reply {
+            ClientReply::Stored | ClientReply::Other(b"NOT_STORED") => Ok(true),
+            ClientReply::Other(line) if may_refuse && line.starts_with(b"SERVER_ERROR") => Ok(true),
+            other => Err(unexpected(&other)),
+        })
     }
 
     /// Stores these items, in batches.
@@ -106,28 +82,18 @@ impl Client {
         numbers: impl IntoIterator<Item = u64>,
     ) -> io::Result<()> {
         for number in numbers {
-            self.queue("set", items, number, items.value(number))?;
+            self.queue_set(items, number)?;
             if self.queued == BATCH_COUNT {
                 self.send_queued()?;
             }
         }
-        self.send_queued().map(drop)
+        self.send_queued()
     }
 
     /// Reads these items with multigets, and returns those that were missing.
     pub(crate) fn get(&mut self, items: &impl Items, numbers: &[u64]) -> io::Result<Vec<u64>> {
-        self.get_checked(items, numbers, |number, value| value == items.value(number))
-    }
-
-    /// Like [`Self::get`], for values that change. `is_correct` verifies each of them.
-    pub(crate) fn get_checked(
-        &mut self,
-        items: &impl Items,
-        numbers: &[u64],
-        is_correct: impl Fn(u64, &[u8]) -> bool,
-    ) -> io::Result<Vec<u64>> {
         self.queue_get(items, numbers);
-        self.receive_values(items, numbers, is_correct)
+        self.receive_values(items, numbers)
     }
 
     /// Queues multigets for [`Self::receive_values`].
@@ -152,7 +118,6 @@ impl Client {
         &mut self,
         items: &impl Items,
         numbers: &[u64],
-        is_correct: impl Fn(u64, &[u8]) -> bool,
     ) -> io::Result<Vec<u64>> {
         let mut multigets = numbers.chunks(MULTIGET_COUNT);
         let count = multigets.len();
@@ -166,7 +131,7 @@ impl Client {
                     items.write_key(number, &mut expected_key);
                     if expected_key != key {
                         missed.push(number);
-                    } else if is_correct(number, value) {
+                    } else if value == items.value(number) {
                         return Ok(false);
                     } else {
                         break;

@@ -7,11 +7,10 @@ use std::path::Path;
 use larder::client::loadgen::random::Random;
 use larder::protocol::client::archive;
 
+use crate::options::VALUES;
+
 /// Sample values. They are leaked, because the load generator needs a static lifetime.
 pub(crate) type Values = &'static [Vec<u8>];
-
-/// Total size of a set of random values, in bytes.
-const RANDOM_VALUES_SIZE: usize = 4 << 20;
 
 const KEY_DIGITS: usize = 12;
 
@@ -26,24 +25,21 @@ pub(crate) trait Items {
     }
 }
 
-/// One or more kinds of values, each under a key prefix of its own. Consecutive numbers cycle through the kinds.
+/// Keys with one prefix. Consecutive numbers cycle through the values.
 pub(crate) struct Dataset {
-    pub(crate) kinds: Vec<(String, Values)>,
-    pub(crate) ttl_s: u32,
+    prefix: &'static str,
+    values: Values,
 }
 
 impl Dataset {
-    pub(crate) fn new(prefix: &str, values: Values) -> Self {
-        Self {
-            kinds: vec![(prefix.to_owned(), values)],
-            ttl_s: 0,
-        }
+    pub(crate) fn new(prefix: &'static str, values: Values) -> Self {
+        Self { prefix, values }
     }
 }
 
 impl Items for Dataset {
     fn write_key(&self, number: u64, out: &mut Vec<u8>) {
-        out.extend_from_slice(cyclic(&self.kinds, number).0.as_bytes());
+        out.extend_from_slice(self.prefix.as_bytes());
         let mut buffer = itoa::Buffer::new();
         let digits = buffer.format(number);
         out.resize(out.len() + KEY_DIGITS.saturating_sub(digits.len()), b'0');
@@ -51,12 +47,7 @@ impl Items for Dataset {
     }
 
     fn value(&self, number: u64) -> &[u8] {
-        let values = cyclic(&self.kinds, number).1;
-        cyclic(values, number / self.kinds.len() as u64).as_slice()
-    }
-
-    fn ttl_s(&self, _number: u64) -> u32 {
-        self.ttl_s
+        cyclic(self.values, number).as_slice()
     }
 }
 
@@ -75,11 +66,9 @@ pub(crate) fn random_bytes(size: usize) -> Vec<u8> {
     bytes.flatten().take(size).collect()
 }
 
-/// Incompressible values of one size.
-pub(crate) fn random_values(size: usize) -> Values {
-    let bytes = random_bytes(RANDOM_VALUES_SIZE);
-    let values: Vec<_> = bytes.chunks_exact(size).map(<[u8]>::to_vec).collect();
-    values.leak()
+/// Reads one of the archives that `values.py` writes.
+pub(crate) fn real_values(kind: &str) -> io::Result<Values> {
+    read_values(&Path::new(VALUES).join(format!("{kind}.dump")))
 }
 
 /// Reads the values of an archive.

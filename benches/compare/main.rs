@@ -1,6 +1,6 @@
 //! Comparison of memcached and larderd: CPU time per request and throughput, memory per item and per connection, real
-//! values in a full cache, the cost of a replicated pair, the time to move a whole cache, and the goals at production
-//! size. `make figures` selects the rows of `docs/performance.md`.
+//! values in a full cache, the cost of a replicated pair, the time to move a whole cache, and the fill of a large
+//! one. `make figures` selects the rows of `docs/performance.md`.
 //!
 //! Both servers run at the same time and get load alternately (A B B A), so that a slow phase of the
 //! machine affects both. Each pair of runs gives one ratio; the table has the median with its confidence
@@ -15,12 +15,12 @@ mod dataset;
 mod density;
 mod full_cache;
 mod idle;
+mod large_fill;
 #[path = "../load/mod.rs"]
 #[expect(dead_code, reason = "other benches use the rest")]
 mod load;
 mod options;
 mod pair;
-mod scale;
 mod statistics;
 mod tls;
 mod valkey;
@@ -64,9 +64,8 @@ fn compare(arguments: &[String]) -> io::Result<()> {
     if let Some(path) = &options.values {
         values::compare(&options, path, &cores)?;
     }
-    if options.scale {
-        scale::large_fill::compare(&options)?;
-        scale::compare(&options, &cores)?;
+    if options.large_fill {
+        large_fill::compare(&options)?;
     }
     Ok(())
 }

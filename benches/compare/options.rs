@@ -10,21 +10,16 @@ use crate::load::{is_quick, program};
 pub(crate) const HELP: &str = "\
 usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --quick         few short runs, to test the benchmark; the results mean nothing.
-                  Implies --no-scale
+                  Implies --no-large-fill
   --pairs N       pairs of runs per row (default 7)
   --seconds S     duration of a run (default 3)
   --keys N        keys in the store (default 1000000)
   --memory N      -m of the full servers, in MiB (default 256)
-  --large-memory N
-                  -m of the two servers in `scale large cache`, in MiB (default 8192)
   --fill-memory N -m of each server in `large fill`, in MiB (default 12288)
   --values-memory N
                   -m of the servers with real values, in MiB (default 64)
-  --only WORDS    only rows whose name contains WORDS. The goals at production size are named
-                  `scale` followed by: idle CPU, new keys, expiry, atomics, popular, appends,
-                  reconnect, large cache, incompressible, UDP, prefixes, compression mix,
-                  compression large. The rows of the cache that is filled and restarted are
-                  named `large fill:` followed by: memcached, larderd, baseline
+  --only WORDS    only rows whose name contains WORDS. The rows of the cache that is filled and
+                  restarted are named `large fill:` followed by: memcached, larderd, baseline
   --manual        only the rows of docs/performance.md
   --values FILE   values for the rows of a full cache: an archive of `larder dump`, or a folder
                   of such files (default: those that benches/compare/values.py makes).
@@ -38,8 +33,7 @@ usage: make compare [PEER=FILE] [ARGS='OPTION...']
   --no-values     leave out real values in a full cache
   --no-snapshot   leave out the snapshot of `large fill`, which takes most of its time. larderd
                   is then filled in a memory file
-  --no-scale      leave out `large fill` and the goals at production size. Otherwise, a missed
-                  goal exits with 1
+  --no-large-fill leave out `large fill`
 environment:
   PEER            the memcached to compare with (default memcached, from PATH)
   VALKEY          the Valkey to compare with (default valkey-server, from PATH). conda-forge
@@ -71,7 +65,6 @@ pub(crate) struct Options {
     pub(crate) seconds: f64,
     pub(crate) keys: u64,
     pub(crate) memory_mib: u32,
-    pub(crate) large_memory_mib: u64,
     pub(crate) fill_memory_mib: u64,
     pub(crate) values_memory_mib: u64,
     only: String,
@@ -80,7 +73,7 @@ pub(crate) struct Options {
     pub(crate) cpu: bool,
     pub(crate) replication: bool,
     pub(crate) density: bool,
-    pub(crate) scale: bool,
+    pub(crate) large_fill: bool,
     pub(crate) snapshot: bool,
     pub(crate) values: Option<PathBuf>,
     pub(crate) peer: PathBuf,
@@ -100,7 +93,6 @@ impl Options {
             seconds: if quick { 0.3 } else { 3.0 },
             keys: if quick { 50_000 } else { 1_000_000 },
             memory_mib: if quick { 64 } else { 256 },
-            large_memory_mib: 8192,
             fill_memory_mib: 12_288,
             values_memory_mib: 64,
             only: String::new(),
@@ -109,7 +101,7 @@ impl Options {
             cpu: true,
             replication: true,
             density: true,
-            scale: !quick,
+            large_fill: !quick,
             snapshot: true,
             values: Some(PathBuf::from(VALUES)).filter(|folder| folder.exists()),
             peer: program("PEER", "memcached"),
@@ -128,7 +120,6 @@ impl Options {
                 "--seconds" => options.seconds = value(&mut words)?,
                 "--keys" => options.keys = value(&mut words)?,
                 "--memory" => options.memory_mib = value(&mut words)?,
-                "--large-memory" => options.large_memory_mib = value(&mut words)?,
                 "--fill-memory" => options.fill_memory_mib = value(&mut words)?,
                 "--values-memory" => options.values_memory_mib = value(&mut words)?,
                 "--only" => options.only = value(&mut words)?,
@@ -138,7 +129,7 @@ impl Options {
                 "--no-replication" => options.replication = false,
                 "--no-density" => options.density = false,
                 "--no-snapshot" => options.snapshot = false,
-                "--no-scale" => options.scale = false,
+                "--no-large-fill" => options.large_fill = false,
                 "--values" => options.values = Some(value(&mut words)?),
                 "--no-values" => options.values = None,
                 _ => return Err(unknown(word, HELP)),

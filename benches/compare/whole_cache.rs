@@ -8,11 +8,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::client::Client;
-use crate::dataset::{Dataset, mean_size};
+use crate::dataset::{Dataset, mean_size, real_values};
 use crate::load::server::{Server, free_port};
 use crate::options::Options;
 use crate::pair::{await_sync, start_node};
-use crate::scale::real_values;
 use crate::statistics::median;
 use crate::valkey::Valkey;
 

@@ -10,7 +10,6 @@ use super::server::Server;
 
 const READ_SIZE: usize = 256 << 10;
 
-/// Generous, because a server may run under valgrind.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Connection {

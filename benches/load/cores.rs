@@ -12,7 +12,7 @@ pub(crate) fn allowed() -> io::Result<Vec<usize>> {
 }
 
 /// Pins the calling thread, and all threads and processes that it starts.
-pub(crate) fn pin(on: &[usize]) -> io::Result<()> {
+fn pin(on: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
     for &core in on {
         set.set(core);

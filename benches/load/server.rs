@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 use larder::client::loadgen::keys::{KeySizes, KeySpace, Popularity};
 use larder::client::loadgen::{Arrivals, Limit, LoadSpec, Wait};
 use larder::client::{Address, ClientConnection, ConnectOptions};
-use larder::process_facts::CpuTime;
 use larder::protocol::client::ClientDialect;
 use larder::report::figures::Report;
 use rustix::process::{Pid, Signal, kill_process};
@@ -41,17 +40,6 @@ impl Server {
         cores::with(on, || Self::start_at("127.0.0.1", program, flags))
     }
 
-    /// [`Self::start`] for a cache that gets full.
-    pub(crate) fn start_uncompressed(
-        program: &Path,
-        flags: &[&str],
-        on: &[usize],
-    ) -> io::Result<Self> {
-        cores::with(on, || {
-            Self::start_with("127.0.0.1", program, flags, &[UNCOMPRESSED])
-        })
-    }
-
     /// [`Self::start`] on all cores. `listen` is the value of `-l`.
     pub(crate) fn start_at(listen: &str, program: &Path, flags: &[&str]) -> io::Result<Self> {
         Self::start_with(listen, program, flags, &[])
@@ -64,23 +52,14 @@ impl Server {
         flags: &[&str],
         variables: &[(&str, &str)],
     ) -> io::Result<Self> {
-        let mut command = Command::new(program);
-        command.envs(variables.iter().copied());
-        Self::start_command(command, listen, flags)
-    }
-
-    /// [`Self::start_at`] with a command that ends in the server's program, such as one that runs it under valgrind.
-    pub(crate) fn start_command(
-        mut command: Command,
-        listen: &str,
-        flags: &[&str],
-    ) -> io::Result<Self> {
         // One start at a time. Otherwise two servers can get the same port, or the child of another thread inherits the
         // socket of `free_port`, which then takes connections in place of the server.
         static STARTING: Mutex<()> = Mutex::new(());
         let _starting = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
         let port = free_port()?;
+        let mut command = Command::new(program);
         command
+            .envs(variables.iter().copied())
             .args(["-l", listen, "-U", "0", "-c", "4096"])
             .args(["-p", &port.to_string()])
             .args(flags);
@@ -199,11 +178,7 @@ impl Server {
         }
     }
 
-    pub(crate) fn cpu(&self) -> io::Result<CpuTime> {
-        CpuTime::of(self.pid())
-    }
-
-    /// CPU time of all running threads. Unlike [`Self::cpu`], it is not rounded to clock ticks.
+    /// CPU time of all running threads. It is not rounded to clock ticks.
     pub(crate) fn run_time(&self) -> io::Result<Duration> {
         let mut total_ns = 0;
         for thread in fs::read_dir(format!("/proc/{}/task", self.pid()))? {

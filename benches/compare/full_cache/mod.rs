@@ -3,7 +3,7 @@
 //! Both servers get the same requests, in turns of a few milliseconds. They share one core with the client, and do not
 //! preempt it, so a worker finds requests on many connections in each poll, as it does under load.
 
-pub(crate) mod workloads;
+mod workloads;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,10 +11,8 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use larder::client::loadgen::random::{Random, Zipf};
-use larder::process_facts::resident_size;
 
 use crate::client::Client;
-use crate::dataset::Items;
 use crate::load::cores;
 use crate::load::server::Server;
 use crate::options::Options;
@@ -53,10 +51,7 @@ pub(crate) fn compare(options: &Options, cores: &[usize]) -> io::Result<()> {
 }
 
 /// Runs `work`, and the servers that it starts, on one core and without preemption.
-pub(crate) fn on_shared_core<T>(
-    cores: &[usize],
-    work: impl FnOnce() -> io::Result<T>,
-) -> io::Result<T> {
+fn on_shared_core<T>(cores: &[usize], work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     set_scheduling("--batch")?;
     let result = cores::with(&cores[cores.len() - 1..], work);
     set_scheduling("--other")?;
@@ -131,15 +126,13 @@ struct Batch {
 
 /// One server's result in one round.
 #[derive(Clone, Copy)]
-pub(crate) struct Outcome {
+struct Outcome {
     /// Not a number if there were no lookups.
-    pub(crate) hit_percent: f64,
-    pub(crate) cpu_us: f64,
-    pub(crate) items: f64,
-    pub(crate) resident_mib: f64,
+    hit_percent: f64,
+    cpu_us: f64,
 }
 
-pub(crate) struct Run<'w> {
+struct Run<'w> {
     workload: &'w Workload,
     items: MixedItems,
     /// memcached and larderd.
@@ -151,11 +144,7 @@ pub(crate) struct Run<'w> {
 
 impl<'w> Run<'w> {
     /// Starts both servers, and warms them up.
-    pub(crate) fn start(
-        options: &Options,
-        workload: &'w Workload,
-        memory_mib: u64,
-    ) -> io::Result<Self> {
+    fn start(options: &Options, workload: &'w Workload, memory_mib: u64) -> io::Result<Self> {
         let scaled = |count: u64| count * memory_mib / 64;
         let mut run = Self {
             workload,
@@ -175,7 +164,7 @@ impl<'w> Run<'w> {
     }
 
     /// Runs `count` rounds of about a second each.
-    pub(crate) fn rounds_in_batches(&mut self, count: usize) -> io::Result<Vec<[Outcome; 2]>> {
+    fn rounds_in_batches(&mut self, count: usize) -> io::Result<Vec<[Outcome; 2]>> {
         (0..count)
             .map(|_| self.round(self.workload.operations_per_s, self.workload.batch_size))
             .collect()
@@ -253,7 +242,7 @@ impl Cache {
     fn exchange(&mut self, items: &MixedItems, batches: &[Batch]) -> io::Result<()> {
         let store = |client: &mut Client, keys: &[u64]| {
             for &key in keys {
-                client.queue("set", items, key, items.value(key))?;
+                client.queue_set(items, key)?;
             }
             client.flush()
         };
@@ -267,16 +256,13 @@ impl Cache {
         }
         for (client, batch) in self.clients.iter_mut().zip(batches) {
             if !batch.is_write {
-                let missed = client
-                    .receive_values(items, &batch.keys, |key, value| value == items.value(key))?;
+                let missed = client.receive_values(items, &batch.keys)?;
                 self.lookups += batch.keys.len();
                 self.hits += batch.keys.len() - missed.len();
                 store(client, &missed)?;
             }
         }
-        self.clients
-            .iter_mut()
-            .try_for_each(|client| client.send_queued().map(drop))
+        self.clients.iter_mut().try_for_each(Client::send_queued)
     }
 
     fn end_round(&mut self, operations: u64) -> io::Result<Outcome> {
@@ -284,8 +270,6 @@ impl Cache {
         let outcome = Outcome {
             hit_percent: 100.0 * self.hits as f64 / self.lookups as f64,
             cpu_us: cpu.saturating_sub(self.cpu_before).as_secs_f64() * 1e6 / operations as f64,
-            items: self.server.stat("curr_items")? as f64,
-            resident_mib: resident_size(self.server.pid())? as f64 / f64::from(1 << 20),
         };
         self.lookups = 0;
         self.hits = 0;

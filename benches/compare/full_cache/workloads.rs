@@ -1,12 +1,10 @@
 //! The workloads for a full cache, and their keys and values.
 
 use std::io::{self, Write};
-use std::path::Path;
 
 use larder::client::loadgen::random::Random;
 
-use crate::dataset::{Items, Values, cyclic, random_bytes, read_values};
-use crate::options::VALUES;
+use crate::dataset::{Items, Values, cyclic, random_bytes, real_values};
 
 #[derive(Clone, Copy)]
 enum Kind {
@@ -35,8 +33,8 @@ const SMALL_NOISE: &[Kind] = &[Noise(20, 1020)];
 const NOISE_SIZE: usize = 8 << 20;
 
 /// An operation is a write, or a lookup together with the set that follows a miss. Counts are for 64 MiB.
-pub(crate) struct Workload {
-    pub(crate) name: &'static str,
+pub(super) struct Workload {
+    pub(super) name: &'static str,
     /// Groups of values, each with its relative share of the keys.
     kinds: &'static [(&'static [Kind], usize)],
     /// Multiplies the memory, so that large values do not replace the whole cache within a second.
@@ -68,7 +66,7 @@ const INCOMPRESSIBLE: Workload = Workload {
     variables: &[],
 };
 
-pub(crate) const SOME_LARGE: Workload = Workload {
+const SOME_LARGE: Workload = Workload {
     name: "5% large values, compressible",
     kinds: &[(SMALL, 19), (LARGE, 1)],
     warm_up_operations: 1_200_000,
@@ -76,7 +74,7 @@ pub(crate) const SOME_LARGE: Workload = Workload {
     ..INCOMPRESSIBLE
 };
 
-pub(crate) const ONLY_LARGE: Workload = Workload {
+const ONLY_LARGE: Workload = Workload {
     name: "only large values, compressible",
     kinds: &[(LARGE, 1)],
     key_count: 25_000,
@@ -166,7 +164,7 @@ pub(super) const WORKLOADS: &[Workload] = &[
 impl Kind {
     fn values(self) -> io::Result<Values> {
         match self {
-            Real(name) => read_values(&Path::new(VALUES).join(format!("{name}.dump"))),
+            Real(name) => real_values(name),
             Noise(smallest, largest) => {
                 let bytes = random_bytes(NOISE_SIZE);
                 let mut rest = bytes.as_slice();
@@ -185,14 +183,6 @@ pub(super) struct MixedItems {
 }
 
 impl Workload {
-    pub(crate) const fn with_traffic(self, key_count: u64, operations_per_s: u64) -> Self {
-        Self {
-            key_count,
-            operations_per_s,
-            ..self
-        }
-    }
-
     pub(super) fn items(&self) -> io::Result<MixedItems> {
         let mut groups = Vec::new();
         for (kinds, share) in self.kinds {

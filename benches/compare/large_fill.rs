@@ -4,6 +4,7 @@
 //! A fill takes minutes, so each server gets only one. larderd is filled with default options, loads its snapshot into
 //! a memory file, and restarts with that file. memcached has no snapshots, and uses a memory file from the start.
 
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,9 +15,8 @@ use larder::client::loadgen::random::Random;
 use larder::process_facts::resident_size;
 use rustix::process::Signal;
 
-use super::{available_mib, real_values};
 use crate::client::{BATCH_COUNT, Client};
-use crate::dataset::{Dataset, mean_size, read_values};
+use crate::dataset::{Dataset, mean_size, read_values, real_values};
 use crate::load::machine;
 use crate::load::server::Server;
 use crate::options::Options;
@@ -116,6 +116,14 @@ fn unmet_need(memory_mib: u64) -> io::Result<Option<String>> {
         }
     }
     Ok(None)
+}
+
+fn available_mib() -> io::Result<u64> {
+    let info = fs::read_to_string("/proc/meminfo")?;
+    let mut lines = info.lines();
+    let field = lines.find_map(|line| line.strip_prefix("MemAvailable:"));
+    let kib = field.and_then(|field| field.trim().strip_suffix(" kB")?.parse::<u64>().ok());
+    Ok(kib.ok_or_else(|| io::Error::other("no MemAvailable in /proc/meminfo"))? >> 10)
 }
 
 /// Prints a result at once, because the next one may take minutes.
