@@ -12,10 +12,10 @@ VALUES = target/values
 
 check-instructions: ## Compare instructions per request with benches/instructions.txt (valgrind)
 	@$(INSTALL) valgrind
-	$(CARGO) run --locked --release --example instructions
+	$(CARGO) run --locked --release --example guards -- instructions
 
 check-hit-ratios: ## Compare hit ratios with benches/hit_ratio/recorded.txt, and with an exact LRU cache
-	$(CARGO) run --locked --release --example recorded_hit_ratios -- $(ARGS)
+	$(CARGO) run --locked --release --example guards -- hit-ratios $(ARGS)
 
 figures: ## Print the tables of docs/performance.md, and draw the README's chart; PEER=FILE and VALKEY=FILE select the other servers
 	mkdir -p target

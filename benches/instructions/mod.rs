@@ -18,13 +18,13 @@ use std::process::{Child, Command, ExitCode, Stdio};
 
 mod conversation;
 mod full_cache;
-#[path = "../hit_ratio/mix_values.rs"]
-#[expect(dead_code, reason = "other benches use the rest")]
-mod mix_values;
 
 use conversation::{Conversation, ROWS, Script, keys, rows_by_feature};
 use full_cache::{COUNTED_OPERATIONS, WORKLOADS};
 use tempfile::TempDir;
+
+/// The first argument of the program, which selects this guard.
+pub(crate) const NAME: &str = "instructions";
 
 const RECORDED_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/benches/instructions.txt");
 
@@ -47,9 +47,10 @@ const DUMPS_PER_ROW: usize = 3;
 /// The name of the part that has all rows with free memory. Each full cache is a part of its own.
 const REQUESTS: &str = "requests";
 
-fn main() -> io::Result<ExitCode> {
-    if let Some(part) = env::args().nth(1) {
-        return perform(&part).map(|()| ExitCode::SUCCESS);
+/// Runs the guard. With the name of a part as an argument, runs only that part and counts nothing.
+pub(crate) fn run(arguments: &[String]) -> io::Result<ExitCode> {
+    if let Some(part) = arguments.first() {
+        return perform(part).map(|()| ExitCode::SUCCESS);
     }
     let counted = count()?;
     let exit_code = compare(&counted)?;
@@ -138,12 +139,12 @@ impl Callgrind {
         let child = Command::new("valgrind")
             .args([
                 "--tool=callgrind",
-                "--dump-before=instructions::dump_here",
+                concat!("--dump-before=", module_path!(), "::dump_here"),
                 "--callgrind-out-file=dump",
                 "-q",
             ])
             .arg(env::current_exe()?)
-            .arg(part)
+            .args([NAME, part])
             .current_dir(&directory)
             // The environment is on the stack, so its size affects alignment.
             .env_clear()
