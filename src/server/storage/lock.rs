@@ -8,14 +8,12 @@
 //! The locks of SMB are mandatory. An exclusive one keeps others from reading the file, and a shared one keeps even its
 //! holder from writing. They cannot be converted either: the exclusive lock stays beneath the shared one.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use nix::libc;
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
 
 use super::file_system::is_smb;
 use crate::util::atomic_file::{self, directory, with_suffix};
@@ -71,7 +69,7 @@ impl ItemLock {
             (Self::Separate(file), _) => drop(file.set_len(1)),
             // A link can lead to an SMB share, where the items could then no longer be written.
             (Self::OnFile, Some(file)) if !rustix::fs::fstatfs(file).is_ok_and(is_smb) => {
-                let _ = flock(file, FlockOperation::NonBlockingLockShared);
+                let _ = file.try_lock_shared();
             }
             (Self::OnFile, _) => {}
         }
@@ -91,7 +89,7 @@ fn has_separate_lock(path: &Path) -> bool {
 }
 
 fn unlock(file: &File) {
-    let _ = flock(file, FlockOperation::Unlock);
+    let _ = file.unlock();
 }
 
 /// Tells who uses the file at this path, by briefly taking its lock. Errors are left to the code that opens it for use.
@@ -111,11 +109,10 @@ pub(super) fn lock_holder(path: &Path) -> Option<LockHolder> {
 }
 
 fn holder_on_file(file: &File) -> Option<LockHolder> {
-    let holder = if flock(file, FlockOperation::NonBlockingLockShared).is_err() {
+    let holder = if file.try_lock_shared().is_err() {
         Some(LockHolder::Running)
     } else {
-        let is_shared =
-            flock(file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK);
+        let is_shared = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         is_shared.then_some(LockHolder::Stopping)
     };
     unlock(file);
@@ -124,7 +121,7 @@ fn holder_on_file(file: &File) -> Option<LockHolder> {
 
 fn holder_of_separate(path: &Path) -> Option<LockHolder> {
     let file = open_to_probe(&with_suffix(path, SUFFIX))?;
-    if flock(&file, FlockOperation::NonBlockingLockShared).is_ok() {
+    if file.try_lock_shared().is_ok() {
         unlock(&file);
         return None;
     }
