@@ -81,8 +81,8 @@ fn check_storage(config: &Config) -> Result<(), String> {
     paths.extend(config.snapshot_file.clone());
     paths.extend(config.flash.files.iter().map(|file| file.path.clone()));
     paths.sort();
-    if let Some(two) = paths.windows(2).find(|two| two[0] == two[1]) {
-        let path = two[0].display();
+    if let Some([path, _]) = paths.array_windows().find(|[a, b]| a == b) {
+        let path = path.display();
         return Err(format!(
             "{path}: -e, --snapshot and ext_path need a file each"
         ));

@@ -483,7 +483,7 @@ mod tests {
             assert_eq!(count(span), ring_size);
             assert_eq!(span.seconds(), (ring_size as i64 * interval_s, interval_s));
             let times: Vec<i64> = history.points(span, 0).map(|p| p.unix_s).collect();
-            assert!(times.windows(2).all(|two| two[1] - two[0] == interval_s));
+            assert!(times.array_windows().all(|[a, b]| b - a == interval_s));
         }
         for point in history
             .points(Span::Hour, 0)

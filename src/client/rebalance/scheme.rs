@@ -124,8 +124,8 @@ fn agree(rules: &PlacementRules, nodes: &[Node]) -> bool {
         .all(|(number, prefix)| {
             let key = [prefix, format!("key:{number}").as_bytes()].concat();
             placements
-                .windows(2)
-                .all(|pair| pair[0].owner(&key) == pair[1].owner(&key))
+                .array_windows()
+                .all(|[a, b]| a.owner(&key) == b.owner(&key))
         })
 }
 

@@ -187,10 +187,10 @@ fn check_distinct(config: &Config) -> Result<(), String> {
     let paths = config.memory_file.iter().chain(flash_files);
     let mut paths: Vec<PathBuf> = paths.filter_map(|path| canonical(path)).collect();
     paths.sort();
-    match paths.windows(2).find(|pair| pair[0] == pair[1]) {
-        Some(pair) => Err(format!(
+    match paths.array_windows().find(|[a, b]| a == b) {
+        Some([path, _]) => Err(format!(
             "{}: -e and ext_path need a file each",
-            pair[0].display()
+            path.display()
         )),
         None => Ok(()),
     }

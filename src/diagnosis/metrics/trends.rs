@@ -105,10 +105,11 @@ impl Collapse {
         };
         let newest_first: Vec<&Point> = history.points(Span::Hour, 0).rev().collect();
         let mut highest: f64 = 0.0;
-        for (count, points) in (1..).zip(newest_first.windows(STEADY_POINTS + 2)) {
-            highest = highest.max(rate(&points[0]));
-            // The point in between has some of both rates.
-            let earlier = points[2..].iter().map(rate);
+        let windows = newest_first.array_windows::<{ STEADY_POINTS + 2 }>();
+        // The point in between has some of both rates.
+        for (count, [latest, between, earlier @ ..]) in (1..).zip(windows) {
+            highest = highest.max(rate(latest));
+            let earlier = earlier.iter().map(rate);
             let least = STEADY_RATE_MIN.max(COLLAPSE_FACTOR * highest);
             if count >= COLLAPSED_POINTS_MIN && earlier.clone().all(|rate| rate >= least) {
                 // The end of a batch job only returns to the usual traffic.
@@ -117,7 +118,7 @@ impl Collapse {
                 return (usual >= least).then_some(Self {
                     before: median(earlier)?,
                     now: rate(&newest_first[0]),
-                    since_s: age_s(points[1].unix_s, now_unix_s),
+                    since_s: age_s(between.unix_s, now_unix_s),
                 });
             }
         }

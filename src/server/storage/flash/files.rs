@@ -181,7 +181,7 @@ impl FlashFiles {
         }
         let pages = FlashPages::new(buckets, config.page_size);
         let is_other_version = states.contains(&SavedState::OtherVersion);
-        let is_same = states.windows(2).all(|two| two[0] == two[1]);
+        let is_same = states.array_windows().all(|[a, b]| a == b);
         let saved = match states.pop() {
             Some(SavedState::Pages(saved))
                 if is_same

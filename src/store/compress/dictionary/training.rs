@@ -106,7 +106,7 @@ impl DictionaryTrainer {
 }
 
 pub(super) fn words_of(value: &[u8]) -> impl Iterator<Item = u64> {
-    let words = value.windows(WORD_SIZE).filter_map(<[u8]>::first_chunk);
+    let words = value.array_windows::<WORD_SIZE>();
     words.map(|word| u64::from_le_bytes(*word))
 }
 
