@@ -25,7 +25,7 @@ const HAPROXY_CONFIG: &str = include_str!("../../packaging/haproxy/larder.cfg");
 const NODE_FLAGS: [&str; 4] = ["-m", "2048", "-t", "1"];
 
 /// Longest wait for the standby to catch up.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
+const SYNC_TIMEOUT: Duration = Duration::from_mins(1);
 
 struct Row {
     name: &'static str,

@@ -13,7 +13,7 @@ use crate::dataset::Items;
 use crate::load::cores;
 use crate::load::server::{Server, free_port};
 
-const INFO_TIMEOUT: Duration = Duration::from_secs(300);
+const INFO_TIMEOUT: Duration = Duration::from_mins(5);
 
 pub(crate) struct Valkey {
     pub(crate) server: Server,

@@ -10,7 +10,7 @@ use super::server::Server;
 
 const READ_SIZE: usize = 256 << 10;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) struct Connection {
     stream: TcpStream,

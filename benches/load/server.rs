@@ -24,7 +24,7 @@ pub(crate) const CONNECTION_COUNT: usize = 50;
 pub(crate) const UNCOMPRESSED: (&str, &str) = ("LARDER_COMPRESS", "no");
 
 /// Generous, because a server may load a snapshot of many gigabytes.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(1800);
+const STARTUP_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// A running server, killed on drop.
 #[derive(Debug)]

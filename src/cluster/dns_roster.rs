@@ -37,7 +37,7 @@ const TTL_MAX_S: u32 = 150;
 const SAMPLE_TTL_S: u32 = 60;
 
 /// How long an absent node is remembered after it was dropped, to recognize samples by its return.
-const MEMORY_TIME: Duration = Duration::from_secs(3600);
+const MEMORY_TIME: Duration = Duration::from_hours(1);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Transport {

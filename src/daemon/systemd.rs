@@ -30,7 +30,7 @@ use crate::server::Watchdog;
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time by which one message extends the start and stop timeouts.
-const EXTENSION: Duration = Duration::from_secs(60);
+const EXTENSION: Duration = Duration::from_mins(1);
 
 /// Interval between the messages that extend a timeout during a long step.
 const EXTENSION_INTERVAL: Duration = Duration::from_secs(1);

@@ -260,7 +260,7 @@ mod tests {
         url
     }
 
-    const TIMEOUT: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_mins(1);
 
     fn client() -> HttpClient {
         HttpClient::new(tls_config(Vec::new(), None).unwrap(), 100)

@@ -20,7 +20,7 @@ use crate::limits::{
 use crate::session::testing::TestServer;
 
 /// Only a failing test waits this long.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A report that needs the lock of the history.
 const REPORT: &str = "/api/v1/history";

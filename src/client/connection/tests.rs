@@ -91,7 +91,7 @@ fn commands_have_the_same_results_in_each_protocol() {
     let open = |binary| {
         let access = ConnectOptions {
             binary,
-            ..ConnectOptions::plain(Duration::from_secs(60))
+            ..ConnectOptions::plain(Duration::from_mins(1))
         };
         ClientConnection::open(&address, &access).expect("a connection")
     };

@@ -139,7 +139,7 @@ impl Limits {
             stall: Duration::from_millis(250),
             settling: Duration::from_millis(100),
             silence: Duration::from_secs(3),
-            replica_age: Duration::from_secs(600),
+            replica_age: Duration::from_mins(10),
             scan_delay: Duration::from_millis(20),
             refill_interval: Duration::from_secs(10),
             pause: Duration::from_millis(500),

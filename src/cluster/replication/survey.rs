@@ -15,7 +15,7 @@ use crate::Node;
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Clients are assumed to fail back to a node within this time after its return.
-const FAILBACK_TIME: Duration = Duration::from_secs(300);
+const FAILBACK_TIME: Duration = Duration::from_mins(5);
 
 /// The counts of a rule are halved when they exceed this many writes, so that they follow a change of the clients.
 const WINDOW: u64 = 4000;

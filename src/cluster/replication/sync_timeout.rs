@@ -43,7 +43,7 @@ mod tests {
     #[test]
     fn progress_extends_it_up_to_a_limit() {
         let expiry_s = |stalls_at_s: u64| {
-            let mut timeout = SyncTimeout::new(Duration::from_secs(60));
+            let mut timeout = SyncTimeout::new(Duration::from_mins(1));
             (1..).find(|&now| timeout.poll_expired(Duration::from_secs(now), now.min(stalls_at_s)))
         };
         assert_eq!([0, 200, u64::MAX].map(expiry_s), [60, 260, 600].map(Some));

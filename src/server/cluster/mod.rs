@@ -374,7 +374,7 @@ mod tests {
         fn poll(&mut self, _: &mut ServedList, _: &Shared) -> Duration {
             if std::mem::take(&mut self.is_due) {
                 let _ = self.begun.send(());
-                let _ = self.ended.recv_timeout(Duration::from_secs(60));
+                let _ = self.ended.recv_timeout(Duration::from_mins(1));
             }
             CHECK_INTERVAL
         }

@@ -12,7 +12,7 @@ use crate::session::Shared;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A standby whose primary has been unreachable for this long warns against a restart. A restart takes less time.
-const PRIMARY_LOST_AFTER: Duration = Duration::from_secs(60);
+const PRIMARY_LOST_AFTER: Duration = Duration::from_mins(1);
 
 /// A node counts as serving for this long after a client request. It exceeds [`CHECK_INTERVAL`], so that no request is
 /// overlooked.

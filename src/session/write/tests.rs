@@ -64,6 +64,6 @@ fn writes_that_no_wait_rule_covers_do_not_take_the_mutex_of_the_miss_locks() {
             }
             sender.send(()).unwrap();
         });
-        done.recv_timeout(Duration::from_secs(60)).unwrap();
+        done.recv_timeout(Duration::from_mins(1)).unwrap();
     });
 }

@@ -79,7 +79,7 @@ pub const HOLD_MAX: Duration = Duration::from_secs(30);
 pub const PEER_WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// The longest time for which a rebalance keeps a new node from being ready.
-const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
+const REBALANCE_WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// How long a starting node has been waiting for a peer that it cannot replicate with.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

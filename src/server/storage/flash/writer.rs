@@ -36,7 +36,7 @@ const ERROR_PAUSE: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT_S: u32 = 10;
 
 /// Delay before retrying pages that did not fit on the disk.
-const FULL_PAUSE: Duration = Duration::from_secs(60);
+const FULL_PAUSE: Duration = Duration::from_mins(1);
 
 /// The flash page that is being filled for one bucket (one kind of value), and the write offset in it.
 #[derive(Clone, Copy, Debug)]

@@ -220,7 +220,7 @@ fn a_restarted_primary_inherits_a_delayed_flush_unless_a_client_has_replaced_it(
         let mut pair = filled_pair(3, None);
         let flush = DelayedFlush {
             prefix: b"a1".to_vec(),
-            delay: Duration::from_secs(60),
+            delay: Duration::from_mins(1),
         };
         pair.cluster.nodes[PRIMARY]
             .store
