@@ -259,6 +259,8 @@ fn parse_report(value: &[u8]) -> Option<Report> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const GET: &str = "GET /metrics?a=b HTTP/1.1\r\nHost: localhost:9150\r\n\
@@ -340,10 +342,10 @@ mod tests {
             format!("GET / HTTP/1.1\r\nHost: a\r\nX: {filling}\r\n\r\n")
         };
         let largest = of(ADMIN_HEAD_SIZE_MAX);
-        assert!(matches!(
+        assert_matches!(
             parse(largest.as_bytes()),
             Ok(Some((_, size))) if size == ADMIN_HEAD_SIZE_MAX
-        ));
+        );
         let refused = Err(HttpStatus::HeadTooLarge);
         assert_eq!(parse(of(ADMIN_HEAD_SIZE_MAX + 1).as_bytes()), refused);
         let endless = format!("GET /{}", "x".repeat(ADMIN_HEAD_SIZE_MAX));

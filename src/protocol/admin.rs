@@ -534,6 +534,8 @@ pub fn mgdump_line(out: &mut Vec<u8>, item_key: &[u8], binary: bool) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn decoded(line: &str) -> Result<Option<AdminCommand<'_>>, ProtocolError> {
@@ -566,7 +568,7 @@ mod tests {
             "shutdown graceful",
         ];
         for line in lines {
-            assert!(matches!(decoded(line), Ok(Some(_))), "{line}");
+            assert_matches!(decoded(line), Ok(Some(_)), "{line}");
             for size in line.find(' ').unwrap_or(0)..line.len() {
                 let _ = decoded(&line[..size]);
             }

@@ -1,5 +1,7 @@
 //! Tests of SASL exchanges, driven by the SCRAM client of the `larder` program.
 
+use std::assert_matches;
+
 use base64ct::{Base64, Encoding};
 
 use super::{is_granted, login, users};
@@ -205,7 +207,7 @@ fn names_and_passwords_are_normalized() {
             assert!(is_granted(&users, name, password), "{name} {password}");
         }
         // The client applies SASLprep too.
-        assert!(matches!(scram(&users, name, composed), End::Granted(..)));
+        assert_matches!(scram(&users, name, composed), End::Granted(..));
     }
     assert_eq!(scram(&users, "ren\u{e9}", "manana"), End::Refused(true));
 }
@@ -229,14 +231,12 @@ fn an_exchange_refuses_messages_after_its_result() {
         ] {
             let mut exchange = Exchange::begin(mechanism);
             let outcome = exchange.step(&users, first, NONCE);
-            assert!(matches!(
-                outcome,
-                SaslOutcome::Verdict(LoginResult::Refused)
-            ));
+            assert_matches!(outcome, SaslOutcome::Verdict(LoginResult::Refused));
             for more in [&b"\0foo\0bar"[..], b"", b"n,,n=foo,r=client"] {
                 let outcome = exchange.step(&users, more, NONCE);
-                assert!(
-                    matches!(outcome, SaslOutcome::Verdict(LoginResult::Refused)),
+                assert_matches!(
+                    outcome,
+                    SaslOutcome::Verdict(LoginResult::Refused),
                     "{mechanism:?} {first:?} {more:?}"
                 );
             }
@@ -255,10 +255,7 @@ fn an_exchange_refuses_messages_after_its_result() {
     });
     for answer in [&b"x"[..], b""] {
         let outcome = exchange.step(&users, answer, NONCE);
-        assert!(matches!(
-            outcome,
-            SaslOutcome::Verdict(LoginResult::Refused)
-        ));
+        assert_matches!(outcome, SaslOutcome::Verdict(LoginResult::Refused));
     }
 }
 

@@ -108,6 +108,7 @@ fn poll_input(input: impl AsFd) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::io::Write;
     use std::thread;
 
@@ -119,14 +120,14 @@ mod tests {
         let flag = Arc::new(AtomicBool::new(true));
         let interrupt = Interrupt(Some(Arc::clone(&flag)));
         let before_the_wait = interrupt.wait_for_input(&input);
-        assert!(matches!(before_the_wait, Err(ClientError::Interrupted)));
+        assert_matches!(before_the_wait, Err(ClientError::Interrupted));
 
         interrupt.reset();
         let during_the_wait = thread::scope(|scope| {
             scope.spawn(|| flag.store(true, Ordering::Relaxed));
             interrupt.wait_for_input(&input)
         });
-        assert!(matches!(during_the_wait, Err(ClientError::Interrupted)));
+        assert_matches!(during_the_wait, Err(ClientError::Interrupted));
 
         interrupt.reset();
         keyboard.write_all(b"y\n").unwrap();

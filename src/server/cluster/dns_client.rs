@@ -380,6 +380,8 @@ fn query_tcp(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use simple_dns::rdata::{A, RData};
     use simple_dns::{CLASS, Packet, RCODE, ResourceRecord};
 
@@ -423,20 +425,17 @@ mod tests {
             "cache.lan",
             &NameServers::new(vec![serve(RCODE::NameError), second]),
         );
-        assert!(matches!(error, Err(LookupError::Answer(_))));
+        assert_matches!(error, Err(LookupError::Answer(_)));
         let error = addresses_of("cache.lan", &NameServers::new(vec![serve(RCODE::Refused)]));
-        assert!(matches!(error, Err(LookupError::Failure(_))));
+        assert_matches!(error, Err(LookupError::Failure(_)));
     }
 
     #[test]
     fn no_data_is_an_answer_only_if_the_query_for_the_ipv4_address_succeeds() {
         let ask = |code| after_no_data("cache.lan", &NameServers::new(vec![serve(code)]), &"none");
         assert_eq!(ask(RCODE::NoError).unwrap(), [IpAddr::from([10, 0, 0, 1])]);
-        assert!(matches!(
-            ask(RCODE::ServerFailure),
-            Err(LookupError::Failure(_))
-        ));
-        assert!(matches!(ask(RCODE::NameError), Err(LookupError::Answer(_))));
+        assert_matches!(ask(RCODE::ServerFailure), Err(LookupError::Failure(_)));
+        assert_matches!(ask(RCODE::NameError), Err(LookupError::Answer(_)));
     }
 
     #[test]

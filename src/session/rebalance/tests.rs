@@ -1,6 +1,7 @@
 //! A share between two nodes, with real stores, sessions and messages, but no sockets. Time is simulated. The rules of
 //! the turns are tested in `cluster/rebalance`, and these tests show that every kind of request obeys them.
 
+use std::assert_matches;
 use std::ops::RangeFrom;
 use std::time::Duration;
 
@@ -78,7 +79,7 @@ impl<'s> Links<'s> {
         for (own, link) in links.iter_mut().enumerate() {
             let (plan, epoch_s) = (plan(), 0);
             let reply = call(link, &Request::Open { plan, own, epoch_s });
-            assert!(matches!(reply, Reply::Status(_)), "{reply:?}");
+            assert_matches!(reply, Reply::Status(_));
         }
         let now = Duration::ZERO;
         let relay = Relay::new(&Routes::new(plan()), None, now, Limits::default());
@@ -333,7 +334,7 @@ fn an_invalid_message_gets_an_error_and_changes_nothing() {
     for own in [2, usize::MAX] {
         let (plan, epoch_s) = (plan(), i64::MIN);
         let reply = call(&mut client, &Request::Open { plan, own, epoch_s });
-        assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
+        assert_matches!(reply, Reply::Refused(_));
     }
     client.expect_reply("incr k 1\r\n", "2\r\n");
 }

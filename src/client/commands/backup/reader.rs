@@ -158,6 +158,8 @@ fn changed_line_ends() -> ClientError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// Keys with their values, and the result of the last read.
@@ -181,7 +183,7 @@ mod tests {
         let (all, end) = read(bytes);
         assert_eq!(all.len(), 2);
         assert_eq!(all[0], (b"a".to_vec(), b"x\r\n".to_vec()));
-        assert!(matches!(end, Ok(None)));
+        assert_matches!(end, Ok(None));
         for size in 0..bytes.len() - 1 {
             let (_, end) = read(&bytes[..size]);
             let Err(ClientError::Local(cause)) = end else {
@@ -196,8 +198,10 @@ mod tests {
             &[b'x'; 5000],
         ] {
             let (_, end) = read(wrong);
-            assert!(matches!(end, Err(ClientError::Local(cause))
-                if cause.kind() == io::ErrorKind::Other));
+            assert_matches!(
+                end,
+                Err(ClientError::Local(cause)) if cause.kind() == io::ErrorKind::Other
+            );
         }
     }
 

@@ -1,5 +1,7 @@
 //! Messages and saved state that no correct node produces. None may cause a panic, or change keys of other links.
 
+use std::assert_matches;
+
 use larder_base::util::owned_key::Key;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -129,7 +131,7 @@ fn a_request_for_a_link_that_does_not_exist_is_declined() {
         let mut request = genuine.clone();
         request.link.primary = primary;
         request.link.replica = replica;
-        assert!(matches!(cluster.answer(0, &request), Reply::Waiting(_)));
+        assert_matches!(cluster.answer(0, &request), Reply::Waiting(_));
     }
 }
 

@@ -1,5 +1,7 @@
 //! Histories in which time matters: latency, simultaneous writes, expiry, and the age of files.
 
+use std::assert_matches;
+
 use super::super::{CopyState, FileKind, Items, Limits, Reply, SaveKind};
 use super::cluster::{Cluster, Exit, TICK_MS, small_limits};
 use super::node::Origin;
@@ -294,5 +296,5 @@ fn a_replica_node_that_has_forgotten_a_batch_ends_the_session() {
     let turn = request.turn.as_mut().unwrap();
     turn.number += 1;
     turn.acknowledged += 1;
-    assert!(matches!(cluster.answer(0, &request), Reply::UnknownSession));
+    assert_matches!(cluster.answer(0, &request), Reply::UnknownSession);
 }

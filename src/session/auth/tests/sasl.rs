@@ -1,5 +1,7 @@
 //! Tests of SASL authentication.
 
+use std::assert_matches;
+
 use crate::auth::users_file::{self, Notation};
 use crate::config::Config;
 use crate::session::testing::{self, TestClient, TestServer, header};
@@ -96,7 +98,7 @@ fn only_mechanisms_and_version_are_served_before_login() {
                 for shape in shapes {
                     let mut client = server.client(2);
                     let (status, _) = ask(&mut client, &shape);
-                    assert!(matches!(status, 0x20 | 4), "{opcode:#x}: {status:#x}");
+                    assert_matches!(status, 0x20 | 4, "{opcode:#x}: {status:#x}");
                     assert!(client.is_closed(), "{opcode:#x}");
                 }
             }

@@ -1,5 +1,7 @@
 //! Histories in which the nodes of a pair cannot replicate, and only the reports of the load balancers reach them.
 
+use std::assert_matches;
+
 use super::super::super::policy::ModeRule;
 use super::super::super::{FileKind, Items, PairRole, PeerWait};
 use super::super::cluster::Exit;
@@ -104,7 +106,7 @@ fn an_empty_standby_is_not_ready_while_its_primary_is_running() {
         pair.stop(STANDBY, Exit::Cold);
         pair.break_link(refuses);
         let waited_s = seconds_until_ready(&mut pair, STANDBY, Origin::Empty);
-        assert!(matches!(waited_s, Some(89 | 90)), "{waited_s:?}");
+        assert_matches!(waited_s, Some(89 | 90));
     }
     let mut pair = filled_pair(3, None);
     pair.needs_service = false;
