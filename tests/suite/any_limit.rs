@@ -7,7 +7,6 @@ use larder_base::util::host_memory::{kib, limit_without_swap};
 use larder_test_support::tier;
 use memmap2::MmapOptions;
 
-use crate::stored_files::stop;
 use crate::support::process::{anonymous_size, huge_page_allowance, wait_until};
 use crate::support::values::incompressible;
 use crate::support::{Client, Server, path_text};
@@ -124,7 +123,7 @@ fn restarts_keep_the_items_of_all_arenas_also_with_another_limit() {
         let start = |limit| Server::start(&["-t1", "-m", limit, option, path_text(&file)]);
         let server = start("16g");
         store(&mut server.connect(), items());
-        stop(server);
+        server.shut_down();
         for limit in ["16g", "63g", "1g", "64", "16g"] {
             let server = start(limit);
             expect(&mut server.connect(), items());
@@ -137,7 +136,7 @@ fn restarts_keep_the_items_of_all_arenas_also_with_another_limit() {
                 "{}",
                 server.log()
             );
-            stop(server);
+            server.shut_down();
         }
     }
 }

@@ -5,7 +5,6 @@ use std::process::Output;
 
 use rustix::process::Signal;
 
-use crate::stored_files::stop;
 use crate::support::process::wait_until;
 use crate::support::server::{larderd, remove_test_variables};
 use crate::support::tier::skip;
@@ -237,7 +236,7 @@ fn a_full_cache_keeps_the_limit_at_which_it_was_saved() {
         assert_eq!(limit_mib(&server), usual_mib, "{common}");
         if option == "-e" {
             fill(&server);
-            stop(server);
+            server.shut_down();
             server = container.start_with_file(&auto);
             assert_eq!(limit_mib(&server), usual_mib, "{common}");
         }
@@ -251,7 +250,7 @@ fn a_full_cache_keeps_the_limit_at_which_it_was_saved() {
         }
         let items = server.connect().stat("curr_items");
         for _ in 0..2 {
-            stop(server);
+            server.shut_down();
             server = container.start_with_file(&auto);
             container.reload(&server, &auto);
             assert_eq!(limit_mib(&server), tight_mib, "{common}");
@@ -275,6 +274,6 @@ fn restored_items_that_fit_take_no_spare_memory() {
         assert_eq!(limit_mib(&server), 1225);
         container.reload(&server, &settings);
         assert_eq!(limit_mib(&server), 1225);
-        stop(server);
+        server.shut_down();
     }
 }

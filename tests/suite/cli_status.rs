@@ -2,13 +2,12 @@
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tempfile::NamedTempFile;
 
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok, larder_with};
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
 use crate::support::third_party::needs;
-use crate::support::{Authority, Server, path_text, text_file};
+use crate::support::{Authority, Cluster, Server};
 
 /// Runs `larder status --json`, and returns its output and exit code.
 #[track_caller]
@@ -40,48 +39,18 @@ fn run(server: &str, words: &[&str]) -> (String, Option<i32>) {
     (text, output.status.code())
 }
 
-/// Three nodes without replication, in the order of their list.
-struct Shards {
-    servers: Vec<Server>,
-    names: Vec<String>,
-    _list: NamedTempFile,
-}
-
-impl Shards {
-    fn start(last_flags: &[&str]) -> Self {
-        let mut ports = [(); 3].map(|()| free_port());
-        ports.sort_unstable();
-        let entries = ports.map(|port| format!("127.0.0.1|127.0.0.1|{port}\n"));
-        let list = text_file(&format!("version 1\n{}", entries.concat()));
-        let start = |port: u16| {
-            let flags = [
-                "-l127.0.0.1",
-                &format!("-p{port}"),
-                "-t1",
-                "-ohot_key_sample=1",
-                "--silence=stalls,latency",
-                "--cluster-file",
-                path_text(list.path()),
-            ];
-            let more = if port == ports[2] { last_flags } else { &[] };
-            Server::start_bare(&[&flags, more].concat())
-        };
-        let shards = Self {
-            servers: ports.map(start).into(),
-            names: ports.map(|port| format!("127.0.0.1:{port}")).into(),
-            _list: list,
-        };
-        for name in &shards.names {
-            let nodes = || larder_ok(name, &["cluster", "nodes"]);
-            assert!(wait_until(|| nodes().matches(" reachable ").count() == 2));
-        }
-        shards
+/// Three nodes without replication and their names, in the order of their list.
+fn start_shards(last_flags: &[&str]) -> (Cluster, [String; 3]) {
+    let flags = ["-t1", "-ohot_key_sample=1", "--silence=stalls,latency"];
+    let mut cluster = Cluster::new(3, &flags).with_file(&[0, 1, 2]);
+    cluster[2].add_flags(last_flags);
+    let cluster = cluster.start();
+    let names = [0, 1, 2].map(|index| cluster[index].address().to_string());
+    for name in &names {
+        let nodes = || larder_ok(name, &["cluster", "nodes"]);
+        assert!(wait_until(|| nodes().matches(" reachable ").count() == 2));
     }
-
-    fn kill_last(&mut self) {
-        self.servers[2].signal(Signal::KILL);
-        self.servers[2].await_exit();
-    }
+    (cluster, names)
 }
 
 #[test]
@@ -100,12 +69,10 @@ fn a_single_server_or_a_memcached_has_one_row() {
 
 #[test]
 fn nodes_that_differ_are_marked_and_doctor_names_each_difference_once() {
-    let shards = Shards::start(&["-m32", "-I2m", "--lru-policy=s3fifo"]);
-    let [first, _, last] = &shards.names[..] else {
-        unreachable!()
-    };
+    let (_cluster, names) = start_shards(&["-m32", "-I2m", "--lru-policy=s3fifo"]);
+    let [first, _, last] = &names;
     let nodes = larder_json(first, &["status"]);
-    assert_eq!(column(&nodes, "server"), shards.names);
+    assert_eq!(column(&nodes, "server"), names);
     let differs = ["memory_limit", "item_size_max", "lru_policy"];
     assert_eq!(nodes["nodes"][2]["differs"], serde_json::json!(differs));
     assert_eq!(nodes["nodes"][0]["differs"], serde_json::json!([]));
@@ -131,11 +98,9 @@ fn nodes_that_differ_are_marked_and_doctor_names_each_difference_once() {
 
 #[test]
 fn a_dead_node_is_shown_by_every_command_and_fails_it() {
-    let mut shards = Shards::start(&[]);
-    shards.kill_last();
-    let [first, _, dead] = &shards.names[..] else {
-        unreachable!()
-    };
+    let (mut cluster, names) = start_shards(&[]);
+    cluster[2].stop(Signal::KILL);
+    let [first, _, dead] = &names;
     for servers in [first.clone(), format!("{dead},{first}")] {
         let (nodes, code) = status(&servers, &[]);
         assert_eq!(column(&nodes, "state"), ["up", "up", "down"]);
@@ -167,35 +132,35 @@ fn a_dead_node_is_shown_by_every_command_and_fails_it() {
 #[test]
 fn a_frozen_node_gets_a_row() {
     larder_test_support::long_running!();
-    let shards = Shards::start(&[]);
-    shards.servers[2].pause();
+    let (cluster, names) = start_shards(&[]);
+    cluster[2].pause();
     // A busy machine can make the other nodes miss the short timeout too.
     assert!(wait_until(|| {
-        let (nodes, code) = status(&shards.names[0], &["--timeout=1"]);
+        let (nodes, code) = status(&names[0], &["--timeout=1"]);
         column(&nodes, "state") == ["up", "up", "timeout"] && code == Some(4)
     }));
 }
 
 #[test]
 fn reports_on_keys_are_merged_and_cluster_nodes_has_the_load_of_all() {
-    let shards = Shards::start(&[]);
-    for (index, server) in shards.servers.iter().enumerate() {
+    let (cluster, names) = start_shards(&[]);
+    for (index, server) in cluster.hosts.iter().enumerate() {
         let mut client = server.connect();
         for _ in 0..10 {
             client.ask(format!("set user:{index} 0 0 1\r\nv\r\n"), "STORED\r\n");
             client.ask("get everywhere\r\n", "END\r\n");
         }
     }
-    let merged = |words: &[&str]| larder_ok(&shards.names[0], &[&["--cluster"], words].concat());
+    let merged = |words: &[&str]| larder_ok(&names[0], &[&["--cluster"], words].concat());
     let hot = merged(&["hotkeys"]);
     assert_eq!(cell(&hot, "everywhere", 4), "+2");
-    assert_eq!(cell(&hot, "user:1", 3), shards.names[1]);
-    assert_eq!(cell(&merged(&["bigkeys"]), "user:2", 4), shards.names[2]);
+    assert_eq!(cell(&hot, "user:1", 3), names[1]);
+    assert_eq!(cell(&merged(&["bigkeys"]), "user:2", 4), names[2]);
     assert_eq!(cell(&merged(&["size", "--by-prefix"]), "user:", 4), "3");
     assert_eq!(merged(&["hotkeys", "--json"]).lines().count(), 3);
 
     let has_all_loads = || {
-        let table = larder_ok(&shards.names[0], &["cluster", "nodes"]);
+        let table = larder_ok(&names[0], &["cluster", "nodes"]);
         let rows = table.lines().filter(|it| it.starts_with("127.0.0.1"));
         rows.filter(|row| row.contains(" %")).count() == 3
     };

@@ -3,8 +3,6 @@
 use std::fs;
 use std::process::Command;
 
-use rustix::process::Signal;
-
 use crate::package::manifests;
 use crate::support::process::{descriptor_limit, wait_until};
 use crate::support::server::{larderd, remove_test_variables};
@@ -24,11 +22,6 @@ fn advisable_mib(server: &Server) -> u64 {
         .connect()
         .find_stat("stats larder", "advisable_maxbytes");
     bytes.expect("the field").parse::<u64>().expect("a number") >> 20
-}
-
-fn stop(mut server: Server) {
-    server.signal(Signal::TERM);
-    assert!(server.await_exit().success(), "{}", server.log());
 }
 
 #[test]
@@ -108,7 +101,7 @@ fn a_memory_file_keeps_its_items_and_shards_with_fewer_workers() {
     let server = container.start(&[&flags[..], &["-t", "64"]].concat());
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     let shards_before = shards(&server);
-    stop(server);
+    server.shut_down();
     let server = container.start(&flags);
     assert_eq!(server.connect().stat("threads"), 4);
     assert_eq!(shards(&server), shards_before);
@@ -249,13 +242,13 @@ fn a_warm_restart_keeps_the_items_while_the_limit_is_lowered_and_restored() {
     let flags = ["-m", "512", "-e", path_text(&file)];
     let server = container.start(&flags);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server);
+    server.shut_down();
     for (container_mib, expected_mib) in [(128, 93), (128, 93), (1024, 512)] {
         container.resize(container_mib);
         let server = container.start(&flags);
         assert_eq!(limit_mib(&server), expected_mib);
         server.connect().ask("mg k v\r\n", "VA 1\r\nv\r\n");
-        stop(server);
+        server.shut_down();
     }
 }
 
@@ -281,12 +274,12 @@ fn a_container_that_is_too_small_for_the_stored_items_leaves_their_snapshot() {
             )
         };
         server.connect().ask_all((0..200).map(set));
-        stop(server);
-        stop(container.start(&flags));
+        server.shut_down();
+        container.start(&flags).shut_down();
         assert!(fs::metadata(path("snapshot.not-loaded")).is_err());
 
         container.resize(24);
-        stop(container.start(&flags));
+        container.start(&flags).shut_down();
 
         container.resize(128);
         fs::rename(path("snapshot.not-loaded"), &snapshot).expect("the preserved snapshot");
@@ -331,7 +324,7 @@ fn features_take_their_memory_from_a_limit_that_is_too_tight() {
         let server = start("117");
         assert!(limit_mib(&server) <= 95, "{feature:?}");
         assert_eq!(limit_mib(&server), advisable_mib(&server), "{feature:?}");
-        stop(server);
+        server.shut_down();
         container.resize(16);
         assert_eq!(limit_mib(&start("64")), 8, "{feature:?}");
     }

@@ -8,16 +8,15 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
+use larder::cluster::NodeList;
 use larder::cluster::placement::{Client as Rules, Placement};
-use larder::cluster::{Node, NodeList};
 use rustix::process::Signal;
 
-use crate::cluster::fresh_address;
 use crate::support::cli::larder_ok;
 use crate::support::code_block::{CodeBlock, code_blocks};
-use crate::support::process::{Running, TIMEOUT_VARIABLE, test_timeout_s, wait_until};
+use crate::support::process::{Running, TIMEOUT_VARIABLE, test_timeout_s};
 use crate::support::third_party::{in_path, needs, python};
-use crate::support::{Client, Etcd, Server};
+use crate::support::{Client, Cluster, Etcd, Host, fresh_address};
 
 /// Keys that an application stores.
 const KEY_COUNT: usize = 600;
@@ -135,9 +134,10 @@ impl Application {
     }
 
     #[track_caller]
-    fn assert_nodes(&mut self, members: &[&Member]) {
-        let wanted: BTreeSet<String> = members.iter().map(|it| it.address.to_string()).collect();
-        let seen = self.command("nodes", members.len());
+    fn assert_nodes(&mut self, cluster: &Cluster, indices: &[usize]) {
+        let address = |index: &usize| cluster[*index].address().to_string();
+        let wanted: BTreeSet<String> = indices.iter().map(address).collect();
+        let seen = self.command("nodes", indices.len());
         let seen: BTreeSet<String> = seen.split(',').map(str::to_owned).collect();
         assert_eq!(seen, wanted, "{:?}", self.library);
     }
@@ -162,74 +162,23 @@ impl Application {
     }
 }
 
-struct Cluster {
-    etcd: Etcd,
-}
-
-struct Member {
-    server: Server,
-    address: SocketAddr,
-}
-
-impl Cluster {
-    fn new() -> Self {
-        Self {
-            etcd: Etcd::start(fresh_address(), 1),
-        }
-    }
-
-    fn join(&self) -> Member {
-        let ip = fresh_address();
-        let (listen, etcd) = (format!("-l{ip}"), self.etcd.flags());
-        let mut flags = vec![&listen, "-p-1", "-m8", "-t1"];
-        flags.extend(etcd.iter().map(String::as_str));
-        let server = Server::start_bare(&flags);
-        Member {
-            address: (ip, server.address().port()).into(),
-            server,
-        }
-    }
-}
-
-impl Member {
-    /// Removes this node from the list, through the first of `others`, which clients query.
-    #[track_caller]
-    fn leave(&self, others: &[&Self]) {
-        let address = self.address.to_string();
-        larder_ok(
-            &others[0].address.to_string(),
-            &["cluster", "leave", &address, "--no-move"],
-        );
-        let version = others[0].version();
-        let is_known = wait_until(|| others.iter().all(|other| other.version() == version));
-        assert!(is_known, "{address} stays on a list");
-    }
-
-    fn version(&self) -> String {
-        let mut client = Client::tcp(self.address);
-        client.command("config get cluster");
-        client.line()
-    }
-
-    fn stop(mut self) {
-        self.server.signal(Signal::TERM);
-        let status = self.server.await_exit();
-        assert!(status.success(), "{status}");
-    }
-
-    fn node(&self) -> Node {
-        let ip = self.address.ip();
-        Node::new(&ip.to_string(), Some(ip), self.address.port()).expect("a node")
-    }
+/// Removes a node from the list, through the first of `others`, which clients query.
+#[track_caller]
+fn leave(cluster: &Cluster, index: usize, others: &[usize]) {
+    let [first, address] = [others[0], index].map(|it| cluster[it].address().to_string());
+    larder_ok(&first, &["cluster", "leave", &address, "--no-move"]);
+    cluster.await_list(others);
 }
 
 /// Checks that every key is on the server that `larder cluster owner` names.
-fn assert_placement(library: Library, members: &[&Member]) {
+fn assert_placement(library: Library, hosts: &[Host]) {
     let Some((rules, before)) = library.rules() else {
         return;
     };
-    let nodes = members.iter().map(|member| member.node()).collect();
-    let list = NodeList::new(1, nodes).expect("a list");
+    let nodes = hosts
+        .iter()
+        .map(|host| host.entry().parse().expect("a node"));
+    let list = NodeList::new(1, nodes.collect()).expect("a list");
     let placement = Placement::new(rules, list.nodes(), &[]);
     let mut clients: Vec<Client> = list
         .nodes()
@@ -246,25 +195,26 @@ fn assert_placement(library: Library, members: &[&Member]) {
 
 /// Runs an application while one node joins and one leaves.
 fn run_with_node_changes(library: Library) {
-    let cluster = Cluster::new();
-    let [one, two, three] = [(); 3].map(|()| cluster.join());
-    let mut application = Application::start(library, one.address);
-    application.assert_nodes(&[&one, &two, &three]);
+    let cluster = Cluster::new(4, &["-m8", "-t1"]).with_own_addresses();
+    let mut cluster = cluster.with_etcd(Etcd::start(fresh_address(), 1));
+    (0..3).for_each(|index| cluster[index].start(&[]));
+    let mut application = Application::start(library, cluster[0].address());
+    application.assert_nodes(&cluster, &[0, 1, 2]);
     if library.stores() {
         application.stores();
-        assert_placement(library, &[&one, &two, &three]);
+        assert_placement(library, &cluster.hosts[..3]);
     }
-    let four = cluster.join();
-    application.assert_nodes(&[&one, &two, &three, &four]);
+    cluster[3].start(&[]);
+    application.assert_nodes(&cluster, &[0, 1, 2, 3]);
     if library.stores() {
         application.assert_lost_keys("join", KEY_COUNT / 4);
         application.stores();
-        assert_placement(library, &[&one, &two, &three, &four]);
+        assert_placement(library, &cluster.hosts);
     }
-    two.leave(&[&one, &three, &four]);
-    application.assert_nodes(&[&one, &three, &four]);
+    leave(&cluster, 1, &[0, 2, 3]);
+    application.assert_nodes(&cluster, &[0, 2, 3]);
     // Not earlier: clients with the old list would get errors.
-    two.stop();
+    cluster[1].stop(Signal::TERM);
     if library.stores() {
         application.assert_lost_keys("leave", KEY_COUNT / 4);
         application.stores();

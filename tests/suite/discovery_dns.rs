@@ -18,13 +18,12 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use simple_dns::rdata::{A, AAAA, RData, SRV};
 use simple_dns::{CLASS, Name, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE};
 
-use crate::cluster::fresh_address;
 use crate::connections::Ipv4Network;
 use crate::flash::faults::start_traced;
 use crate::support::process::wait_until;
 use crate::support::server::{free_port, run};
 use crate::support::third_party::needs;
-use crate::support::{Client, Server};
+use crate::support::{Client, Server, fresh_address};
 use crate::thread_shortage::refuse;
 
 const SERVICE: &str = "_memcache._tcp.cache.lan";

@@ -20,12 +20,6 @@ use crate::support::{Authority, Client, Server, Supervisor};
 
 const MEMORY: &str = "larder-memory";
 
-fn stop(mut server: Server) -> String {
-    server.signal(Signal::TERM);
-    assert!(server.await_exit().success(), "{}", server.log());
-    server.log()
-}
-
 fn at(address: SocketAddr) -> [String; 4] {
     let (host, port) = (address.ip().to_string(), address.port().to_string());
     ["-l".to_owned(), host, "-p".to_owned(), port]
@@ -82,13 +76,13 @@ fn items_outlive_a_restart_in_the_fd_store() {
     assert!(manager.supervisor.stored(MEMORY).is_some());
     server.connect().ask("set k 5 0 1\r\nv\r\n", "STORED\r\n");
     let cas = server.connect().command("mg k c");
-    stop(server);
+    server.shut_down();
     for _ in 0..2 {
         let server = manager.start(&["--keep-memory"]);
         let mut client = server.connect();
         client.ask("get k\r\n", "VALUE k 5 1\r\nv\r\nEND\r\n");
         assert_eq!(client.command("mg k c"), cas);
-        stop(server);
+        server.shut_down();
     }
 
     // After SIGKILL the memory cannot be trusted. Clients can still connect.
@@ -103,7 +97,7 @@ fn items_outlive_a_restart_in_the_fd_store() {
     let server = manager.start(&["--keep-memory"]);
     waiting.expect("END\r\n");
     server.connect().ask("set k 0 0 1\r\nw\r\n", "STORED\r\n");
-    stop(server);
+    server.shut_down();
 
     // Without the option the memory is released, and removed from the store.
     let stored = manager.supervisor.stored(MEMORY).expect("memory");
@@ -112,7 +106,7 @@ fn items_outlive_a_restart_in_the_fd_store() {
     server.connect().ask("get k\r\n", "END\r\n");
     assert_eq!(rustix::fs::fstat(&stored).expect("facts").st_blocks, 0);
     assert_eq!(manager.supervisor.names(), [""; 0]);
-    stop(server);
+    server.shut_down();
     assert!(is_refused(manager.address.expect("an address")));
 }
 
@@ -122,7 +116,7 @@ fn clients_that_connect_during_a_restart_are_served_after_it() {
     let mut manager = FixedPortManager::new();
     let server = manager.start(&["--keep-memory", "-t", "1"]);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server);
+    server.shut_down();
     let stored = manager.listeners();
     // Several restarts, with more and with fewer workers.
     for workers in ["3", "1", "2"] {
@@ -140,7 +134,7 @@ fn clients_that_connect_during_a_restart_are_served_after_it() {
         let line = format!("TCP INET: {}\n", server.address().port());
         assert_eq!(server.ports(), line);
         assert_eq!(manager.listeners(), stored, "each listener is stored once");
-        stop(server);
+        server.shut_down();
     }
 }
 
@@ -154,7 +148,7 @@ fn stored_listeners_follow_changed_addresses() {
     let flags = ["-l", "127.0.0.1", "-p", &port, "--keep-listeners"];
     let first = manager.start(&flags, vec![]);
     let address = first.address();
-    stop(first);
+    first.shut_down();
     let names = manager.names();
     let mut dropped = TcpStream::connect(address).expect("a listener that is held");
 
@@ -185,13 +179,13 @@ fn stored_listeners_follow_changed_addresses() {
     let mut byte = [0; 1];
     let got = dropped.read(&mut byte);
     assert!(!matches!(got, Ok(1)), "a closed listener answered");
-    stop(second);
+    second.shut_down();
 
     let third = manager.start(&["-l", &both, "--keep-listeners"], vec![]);
     assert!(is_refused(address));
     Client::tcp(other).sync();
     assert_eq!(manager.names().len(), 1, "{:?}", manager.names());
-    stop(third);
+    third.shut_down();
 }
 
 #[test]
@@ -210,16 +204,14 @@ fn a_stored_unix_socket_is_reused_unless_its_mode_changes() {
     ];
     let with = |more: &[&'static str]| [&flags[..], more].concat();
     let facts = || fs::symlink_metadata(&path).expect("a file");
-    stop(manager.start(&with(&["-a", "770"]), vec![]));
+    manager.start(&with(&["-a", "770"]), vec![]).shut_down();
     let before = facts();
     let mut waiting = Client::unix(Path::new(&path));
     waiting.send("mn\r\n");
-    stop({
-        let server = manager.start(&with(&["-a", "770"]), vec![]);
-        waiting.expect("MN\r\n");
-        assert_eq!(facts().ino(), before.ino());
-        server
-    });
+    let server = manager.start(&with(&["-a", "770"]), vec![]);
+    waiting.expect("MN\r\n");
+    assert_eq!(facts().ino(), before.ino());
+    server.shut_down();
 
     // Connections that were accepted under the old mode are closed.
     let mut waiting = Client::unix(Path::new(&path));
@@ -228,19 +220,19 @@ fn a_stored_unix_socket_is_reused_unless_its_mode_changes() {
     waiting.expect_close();
     assert_eq!(facts().permissions().mode() & 0o777, 0o700);
     Client::unix(Path::new(&path)).sync();
-    stop(server);
+    server.shut_down();
 
     // The file was removed in the meantime.
     fs::remove_file(&path).expect("a file");
     let server = manager.start(&with(&["-a", "700"]), vec![]);
     Client::unix(Path::new(&path)).sync();
-    stop(server);
+    server.shut_down();
 
     let names = manager.names().len();
     let server = manager.start(&flags[2..], vec![]);
     assert!(!Path::new(&path).exists());
     assert_eq!(manager.names().len(), names - 1, "{:?}", manager.names());
-    stop(server);
+    server.shut_down();
 }
 
 fn datagram(to: SocketAddr) -> UdpSocket {
@@ -263,25 +255,25 @@ fn datagrams_are_answered_after_a_restart_unless_udp_is_off() {
     let ports = first.ports();
     let (_, port) = ports.trim().rsplit_once(' ').expect("a port for datagrams");
     let address: SocketAddr = format!("127.0.0.1:{port}").parse().expect("an address");
-    stop(first);
+    first.shut_down();
     let waiting = datagram(address);
     let second = manager.start(&with(port), vec![]);
     let mut reply = [0; 100];
     let count = waiting.recv(&mut reply).expect("a reply");
     assert_eq!(&reply[..count], b"\0\x07\0\0\0\x01\0\0MN\r\n");
-    stop(second);
+    second.shut_down();
 
     let third = manager.start(&with("0"), vec![]);
     // A program that another test is just starting can still have a copy of the socket.
     assert!(wait_until(|| UdpSocket::bind(address).is_ok()));
-    stop(third);
+    third.shut_down();
 }
 
 #[test]
 fn a_stored_listener_is_closed_when_its_option_is_removed() {
     needs!("python3");
     let mut manager = FixedPortManager::new();
-    stop(manager.start(&["--keep-memory"]));
+    manager.start(&["--keep-memory"]).shut_down();
     let address = manager.address.expect("an address");
     let notify = manager.supervisor.path("notify");
     // The daemon has no TCP port to report, so the test uses its Unix socket.
@@ -295,7 +287,7 @@ fn a_stored_listener_is_closed_when_its_option_is_removed() {
     let server = Server::start_given(files.collect(), &flags, &environment);
     Client::unix(&server.socket()).sync();
     assert!(is_refused(address));
-    stop(server);
+    server.shut_down();
 }
 
 #[test]
@@ -304,7 +296,7 @@ fn a_stored_listener_uses_the_current_tls_and_protocol_settings() {
     let authority = Authority::new();
     authority.sign("server");
     let mut manager = FixedPortManager::new();
-    stop(manager.start(&["--keep-listeners"]));
+    manager.start(&["--keep-listeners"]).shut_down();
     let mut plain = manager.connect();
     plain.send("mn\r\n");
     let words = authority.words();
@@ -321,7 +313,7 @@ fn a_stored_listener_uses_the_current_tls_and_protocol_settings() {
     let mut reply = [0; 4];
     stream.read_exact(&mut reply).expect("a reply");
     assert_eq!(&reply, b"MN\r\n");
-    stop(server);
+    server.shut_down();
 
     let address = manager.address.expect("an address");
     let listen = format!("proto[binary]:{address}");
@@ -331,7 +323,7 @@ fn a_stored_listener_uses_the_current_tls_and_protocol_settings() {
     let mut client = manager.connect();
     client.send("version\r\n");
     client.expect_close();
-    stop(server);
+    server.shut_down();
 }
 
 #[test]
@@ -340,7 +332,7 @@ fn admin_requests_during_a_restart_are_answered_after_it() {
     let mut manager = FixedPortManager::new();
     let first = manager.start(&["--admin", "127.0.0.1:0", "--keep-listeners"]);
     let admin = admin_address(&first).to_string();
-    stop(first);
+    first.shut_down();
     let mut waiting = TcpStream::connect(&admin).expect("a listener that is held");
     waiting
         .set_read_timeout(Some(test_timeout()))
@@ -351,11 +343,11 @@ fn admin_requests_during_a_restart_are_answered_after_it() {
     let mut answer = String::new();
     waiting.read_to_string(&mut answer).expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    stop(second);
+    second.shut_down();
 
     let third = manager.start(&["--keep-listeners"]);
     TcpStream::connect(&admin).expect_err("no listener");
-    stop(third);
+    third.shut_down();
 }
 
 #[test]
@@ -366,13 +358,13 @@ fn listeners_are_stored_without_item_memory() {
     let flags = ["-e", &file, "--keep-listeners"];
     let server = manager.start(&flags);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server);
+    server.shut_down();
     let mut waiting = manager.connect();
     waiting.send("get k\r\n");
     let server = manager.start(&flags);
     waiting.expect("VALUE k 0 1\r\nv\r\nEND\r\n");
     assert!(manager.supervisor.stored(MEMORY).is_none());
-    stop(server);
+    server.shut_down();
 }
 
 #[test]
@@ -387,7 +379,7 @@ fn socket_activation_works_with_stored_items() {
     };
     let server = manager.start(&["--keep-memory"], web());
     Client::tcp(address).ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server);
+    server.shut_down();
     // No daemon runs. The next one answers this client.
     let mut waiting = Client::tcp(address);
     waiting.send("get k\r\n");
@@ -398,7 +390,7 @@ fn socket_activation_works_with_stored_items() {
         [MEMORY],
         "the socket unit has the listener"
     );
-    stop(server);
+    server.shut_down();
 }
 
 #[test]

@@ -41,11 +41,6 @@ fn expect_empty(server: &Server) {
     client.ask("get key1 new\r\n", "VALUE new 0 1\r\nv\r\nEND\r\n");
 }
 
-fn stop(mut server: Server, signal: Signal) {
-    server.signal(signal);
-    server.await_exit();
-}
-
 fn fill_extstore(server: &Server) {
     let mut client = server.connect();
     fill(&mut client);
@@ -68,7 +63,7 @@ fn an_extstore_file_is_replaced_once_memcached_has_stopped() {
     let volume = tempfile::tempdir().expect("a directory");
     let file = volume.path().join("file");
     let flags = ["-o", &extstore(&file)];
-    let memcached = Server::memcached(&flags);
+    let mut memcached = Server::memcached(&flags);
     fill_extstore(&memcached);
     // The counter includes memcached's write buffers.
     assert!(wait_until(|| file
@@ -76,14 +71,14 @@ fn an_extstore_file_is_replaced_once_memcached_has_stopped() {
         .is_ok_and(|file| file.len() > 0)));
     let error = refusal(&flags);
     assert!(error.contains("uses this file"), "{error}");
-    stop(memcached, Signal::TERM);
+    memcached.end_by(Signal::TERM);
 
     let larderd = Server::start(&flags);
     expect_warning(&larderd);
     expect_empty(&larderd);
     assert!(!larderd.log().contains("not clean"), "{}", larderd.log());
     fill_extstore(&larderd);
-    stop(larderd, Signal::TERM);
+    larderd.shut_down();
 
     expect_empty(&Server::memcached(&flags));
 }
@@ -103,12 +98,12 @@ fn a_memory_file_is_replaced_however_memcached_has_stopped() {
         (Signal::TERM, true, None),
         (Signal::KILL, true, None),
     ] {
-        let memcached = Server::memcached(&flags);
+        let mut memcached = Server::memcached(&flags);
         if is_used {
             expect_empty(&memcached);
             fill(&mut memcached.connect());
         }
-        stop(memcached, signal);
+        memcached.end_by(signal);
         if let Some(size) = meta_size {
             let meta = fs::File::options().write(true).open(&meta);
             meta.and_then(|meta| meta.set_len(size)).expect("FILE.meta");
@@ -117,11 +112,11 @@ fn a_memory_file_is_replaced_however_memcached_has_stopped() {
         let larderd = Server::start(&flags);
         expect_warning(&larderd);
         expect_empty(&larderd);
-        stop(larderd, Signal::TERM);
+        larderd.shut_down();
 
         let larderd = Server::start(&flags);
         assert_eq!(larderd.connect().stat("curr_items"), 1, "{signal:?}");
-        stop(larderd, Signal::TERM);
+        larderd.shut_down();
         // The documented step for a rollback.
         fs::remove_file(&meta).expect("FILE.meta");
     }

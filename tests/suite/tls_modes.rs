@@ -4,50 +4,45 @@
     reason = "a test that cannot be set up has failed"
 )]
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 
 use nix::sched::{CloneFlags, unshare};
 use rustix::process::Signal;
-use tempfile::NamedTempFile;
 
 use crate::admin::{admin_address, get, scrape};
 use crate::support::process::wait_until;
 use crate::support::server::{free_port, run};
 use crate::support::third_party;
 use crate::support::tier::skip;
-use crate::support::{Authority, Server, path_text, text_file};
+use crate::support::{Authority, Host, Server, path_text, text_file};
 use crate::tls::{ask, connect, is_served};
 
 const TOKEN: &str = "0123456789abcdef";
 
 /// A server with a configuration file, whose TLS files are named there once `reload` has been called.
 struct Node {
-    server: Server,
+    host: Host,
     authority: Authority,
-    config: NamedTempFile,
 }
 
 impl Node {
     fn start(flags: &[&str]) -> Self {
-        let config = text_file("");
-        let own = ["-v", "--config", path_text(config.path())];
-        Self {
-            server: Server::start(&[&own, flags].concat()),
-            authority: Authority::new(),
-            config,
-        }
+        let mut host = Host::new(&["-U0", "-v", "--config", "FILES.conf"]);
+        host.write("conf", "");
+        host.start(flags);
+        let authority = Authority::new();
+        Self { host, authority }
     }
 
     /// Returns whether the reload has succeeded.
     fn try_reload(&self, settings: &str) -> bool {
         let text = format!("-o {}\n{settings}\n", self.authority.words());
-        fs::write(self.config.path(), text).unwrap();
-        let before = self.server.log().len();
-        self.server.signal(Signal::HUP);
-        let has_logged = |words| self.server.log()[before..].contains(words);
+        self.host.write("conf", text);
+        let before = self.host.log().len();
+        self.host.signal(Signal::HUP);
+        let has_logged = |words| self.host.log()[before..].contains(words);
         assert!(wait_until(
             || has_logged("settings reloaded") || has_logged("reload failed")
         ));
@@ -56,17 +51,17 @@ impl Node {
 
     #[track_caller]
     fn reload(&self, settings: &str) {
-        assert!(self.try_reload(settings), "{}", self.server.log());
+        assert!(self.try_reload(settings), "{}", self.host.log());
     }
 
     /// Whether a plain client is served, and one with TLS but without a certificate.
     fn serves(&self) -> (bool, bool) {
-        let mut plain = self.server.connect();
+        let mut plain = self.host.connect();
         plain.send("mn\r\nquit\r\n");
         let anonymous = self.authority.client(None);
         (
             plain.rest() == b"MN\r\n",
-            is_served(&anonymous, self.server.address()),
+            is_served(&anonymous, self.host.address()),
         )
     }
 }
@@ -91,8 +86,8 @@ fn reloads_change_the_mode_in_both_directions() {
 fn a_stricter_mode_closes_only_the_connections_that_it_would_not_admit() {
     let node = Node::start(&[]);
     node.authority.sign("shop");
-    let address = node.server.address();
-    let mut plain = node.server.connect();
+    let address = node.host.address();
+    let mut plain = node.host.connect();
     node.reload("tls preferred\nssl-verify-mode 1");
     let [mut anonymous, mut known, mut late] = [None, Some("shop"), Some("shop")]
         .map(|name| connect(&node.authority.client(name), address));
@@ -116,9 +111,9 @@ fn a_stricter_mode_closes_only_the_connections_that_it_would_not_admit() {
 fn a_handshake_may_arrive_in_pieces_of_any_size() {
     let node = Node::start(&[]);
     node.reload("tls preferred");
-    let mut observer = node.server.connect();
+    let mut observer = node.host.connect();
     for size in [1, 4, 5, 100] {
-        let mut stream = connect(&node.authority.client(None), node.server.address());
+        let mut stream = connect(&node.authority.client(None), node.host.address());
         let mut hello = Vec::new();
         stream.conn.write_tls(&mut hello).unwrap();
         stream.sock.write_all(&hello[..size]).unwrap();
@@ -133,10 +128,10 @@ fn both_kinds_of_client_can_read_the_error_at_the_connection_limit() {
     const REFUSAL: &[u8] = b"ERROR Too many open connections\r\n";
     let node = Node::start(&["-c", "1"]);
     node.reload("tls preferred");
-    let mut admitted = node.server.connect();
+    let mut admitted = node.host.connect();
     admitted.sync();
-    node.server.connect().ask("mg key\r\n", REFUSAL);
-    let mut stream = connect(&node.authority.client(None), node.server.address());
+    node.host.connect().ask("mg key\r\n", REFUSAL);
+    let mut stream = connect(&node.authority.client(None), node.host.address());
     ask(&mut stream, b"mg key\r\n", REFUSAL);
 }
 
@@ -159,7 +154,7 @@ fn a_reload_that_cannot_apply_the_tls_settings_fails_and_keeps_the_old_ones() {
 #[test]
 fn the_dashboard_hides_keys_once_a_reload_requires_certificates() {
     let node = Node::start(&["--admin=127.0.0.1:0"]);
-    let status = || get(admin_address(&node.server), "/api/v1/bigkeys").status;
+    let status = || get(admin_address(&node.host), "/api/v1/bigkeys").status;
     node.reload("tls required");
     assert_eq!(status(), 200);
     node.reload("tls required\nssl-verify-mode 2");

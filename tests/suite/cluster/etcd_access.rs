@@ -11,13 +11,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 
-use super::fleet::Fleet;
-use super::fresh_address;
+use super::etcd::on_etcd;
 use crate::support::cli::larder_ok;
 use crate::support::process::{Running, wait_until};
 use crate::support::server::{free_port, run};
 use crate::support::third_party::{in_path, needs};
-use crate::support::{Authority, Etcd, Server};
+use crate::support::{Authority, Etcd, Server, fresh_address};
 
 /// An etcd member that accepts only clients with a certificate.
 struct GuardedEtcd {
@@ -268,18 +267,18 @@ fn forward(etcd: SocketAddr, request: &[u8]) -> Vec<u8> {
 #[test]
 fn a_node_follows_the_list_while_its_lease_is_not_renewed_and_the_reverse() {
     needs!("etcd");
-    let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 3);
-    let url = fleet.etcd.flags()[0].replace("--cluster-etcd=http://", "");
+    let mut cluster = on_etcd(Etcd::start(fresh_address(), 1), 3);
+    let url = cluster.etcd().flags()[0].replace("--cluster-etcd=http://", "");
     let renewals = "/v3/lease/keepalive";
     let proxy = Proxy::start(url.parse().expect("an address"), renewals);
     let by_proxy = format!("--cluster-etcd=http://{}", proxy.address);
-    fleet.start(0, &[]);
-    fleet.start(1, &[&by_proxy]);
-    fleet.await_list(&[0, 1]);
-    fleet.await_log(1, "etcd refused the request: etcdserver: permission denied");
-    fleet.start(2, &[]);
-    fleet.await_list(&[0, 1, 2]);
-    assert_eq!(fleet.hosts[1].log().matches("permission denied").count(), 1);
+    cluster[0].start_unready(&[]);
+    cluster[1].start_unready(&[&by_proxy]);
+    cluster.await_list(&[0, 1]);
+    cluster[1].await_log("etcd refused the request: etcdserver: permission denied");
+    cluster[2].start_unready(&[]);
+    cluster.await_list(&[0, 1, 2]);
+    assert_eq!(cluster[1].log().matches("permission denied").count(), 1);
 
     // On a busy host the lease has expired by now, and the node needs the list to get a new one.
     proxy.refuse("");
@@ -287,29 +286,29 @@ fn a_node_follows_the_list_while_its_lease_is_not_renewed_and_the_reverse() {
     proxy.refuse("/v3/kv/range");
     proxy.await_requests("/v3/kv/range", 3);
     proxy.await_requests(renewals, 3);
-    fleet.await_list(&[0, 1, 2]);
+    cluster.await_list(&[0, 1, 2]);
 }
 
 #[test]
 fn a_standby_node_that_is_removed_before_it_has_a_lease_does_not_join_again() {
     needs!("etcd");
-    let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 2);
-    let url = fleet.etcd.flags()[0].replace("--cluster-etcd=http://", "");
+    let mut cluster = on_etcd(Etcd::start(fresh_address(), 1), 2);
+    let url = cluster.etcd().flags()[0].replace("--cluster-etcd=http://", "");
     let proxy = Proxy::start(url.parse().expect("an address"), "");
     let by_proxy = format!("--cluster-etcd=http://{}", proxy.address);
-    fleet.start(0, &[]);
-    fleet.start(1, &[&by_proxy, "--standby"]);
-    let first = fleet.hosts[0].address().to_string();
-    larder_ok(&first, &["cluster", "join", &fleet.nodes(&[1])]);
-    fleet.await_list(&[0, 1]);
+    cluster[0].start_unready(&[]);
+    cluster[1].start_unready(&[&by_proxy, "--standby"]);
+    let first = cluster[0].address().to_string();
+    larder_ok(&first, &["cluster", "join", &cluster.nodes(&[1])]);
+    cluster.await_list(&[0, 1]);
 
-    fleet.hosts[1].kill();
+    cluster[1].stop(Signal::KILL);
     proxy.refuse("/v3/lease/grant");
-    fleet.start(1, &[&by_proxy, "--standby"]);
-    fleet.await_log(1, "permission denied");
+    cluster[1].start_unready(&[&by_proxy, "--standby"]);
+    cluster[1].await_log("permission denied");
     larder_ok(&first, &["cluster", "leave", "cache-02.example"]);
-    fleet.await_list(&[0]);
+    cluster.await_list(&[0]);
     proxy.refuse("");
     proxy.await_requests("/v3/kv/range", 5);
-    fleet.await_list(&[0]);
+    cluster.await_list(&[0]);
 }

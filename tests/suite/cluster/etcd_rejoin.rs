@@ -2,32 +2,35 @@
 
 use rustix::process::Signal;
 
-use super::fleet::Fleet;
-use super::fresh_address;
-use crate::support::Etcd;
+use super::etcd::on_etcd;
 use crate::support::cli::larder_ok;
+use crate::support::host::STATE;
 use crate::support::process::wait_until;
 use crate::support::third_party::needs;
+use crate::support::{Cluster, Etcd, fresh_address};
 
 const KEY_COUNT: usize = 60;
 
+const SNAPSHOT: &str = "--snapshot=FILES.snapshot";
+const MEMORY_FILE: &str = "--memory-file=FILES.memory";
+
 /// Three hosts, of which the first `count` run with these flags.
-fn start(count: usize, flags: &[&str]) -> Fleet {
-    let mut fleet = Fleet::new(Etcd::start(fresh_address(), 1), 3);
-    (0..count).for_each(|index| fleet.start(index, flags));
-    fleet.await_list(&[0, 1, 2][..count]);
-    fleet
+fn start(count: usize, flags: &[&str]) -> Cluster {
+    let mut cluster = on_etcd(Etcd::start(fresh_address(), 1), 3);
+    (0..count).for_each(|index| cluster[index].start_unready(flags));
+    cluster.await_list(&[0, 1, 2][..count]);
+    cluster
 }
 
-fn store(fleet: &Fleet, index: usize, prefix: &str) {
-    let mut client = fleet.connect(index);
+fn store(cluster: &Cluster, index: usize, prefix: &str) {
+    let mut client = cluster[index].connect();
     for number in 0..KEY_COUNT {
         client.ask(format!("set {prefix}{number} 0 0 1\r\nx\r\n"), "STORED\r\n");
     }
 }
 
-fn hit_count(fleet: &Fleet, index: usize, prefix: &str) -> usize {
-    let mut client = fleet.connect(index);
+fn hit_count(cluster: &Cluster, index: usize, prefix: &str) -> usize {
+    let mut client = cluster[index].connect();
     let is_hit = |number: &usize| {
         client.send(format!("mg {prefix}{number}\r\n"));
         client.line() == "HD"
@@ -35,120 +38,111 @@ fn hit_count(fleet: &Fleet, index: usize, prefix: &str) -> usize {
     (0..KEY_COUNT).filter(is_hit).count()
 }
 
-fn stop(fleet: &mut Fleet, index: usize) {
-    let server = fleet.hosts[index].server();
-    server.signal(Signal::USR1);
-    assert!(server.await_exit().success());
-    fleet.hosts[index].kill();
-}
-
 /// Has the first node publish a list of these hosts.
-fn publish(fleet: &Fleet, indices: &[usize]) {
-    let request = fleet.replacement(fleet.list(0).0 + 1, indices);
-    fleet.connect(0).ask(request, "STORED\r\n");
+fn publish(cluster: &Cluster, indices: &[usize]) {
+    let request = cluster.list_request(cluster[0].list().0 + 1, indices);
+    cluster[0].connect().ask(request, "STORED\r\n");
 }
 
 #[test]
 fn a_node_that_was_removed_while_frozen_flushes_only_itself() {
     needs!("etcd");
-    let mut fleet = start(3, &["-F", "--copies=s:=dalli"]);
-    store(&fleet, 2, "old:");
-    store(&fleet, 2, "s:old:");
-    fleet.hosts[2].server().signal(Signal::STOP);
-    let first = fleet.hosts[0].address().to_string();
+    let cluster = start(3, &["-F", "--copies=s:=dalli"]);
+    store(&cluster, 2, "old:");
+    store(&cluster, 2, "s:old:");
+    cluster[2].signal(Signal::STOP);
+    let first = cluster[0].address().to_string();
     assert!(wait_until(
         || larder_ok(&first, &["cluster", "nodes"]).contains("unreachable")
     ));
-    publish(&fleet, &[0, 1]);
-    assert!(wait_until(|| fleet.list(1).1 == fleet.nodes(&[0, 1])));
-    store(&fleet, 0, "new:");
-    store(&fleet, 0, "s:new:");
-    fleet.hosts[2].server().signal(Signal::CONT);
-    assert!(wait_until(|| fleet.list(0).1 == fleet.nodes(&[0, 1, 2])));
-    assert_eq!(hit_count(&fleet, 2, "old:"), 0);
+    publish(&cluster, &[0, 1]);
+    assert!(wait_until(|| cluster[1].list().1 == cluster.nodes(&[0, 1])));
+    store(&cluster, 0, "new:");
+    store(&cluster, 0, "s:new:");
+    cluster[2].signal(Signal::CONT);
+    assert!(wait_until(
+        || cluster[0].list().1 == cluster.nodes(&[0, 1, 2])
+    ));
+    assert_eq!(hit_count(&cluster, 2, "old:"), 0);
 
     // A flush would reach the peers before these replicas do.
-    store(&fleet, 2, "s:last:");
+    store(&cluster, 2, "s:last:");
     assert!(wait_until(
-        || (0..2).all(|peer| hit_count(&fleet, peer, "s:last:") > 0)
+        || (0..2).all(|peer| hit_count(&cluster, peer, "s:last:") > 0)
     ));
-    assert_eq!(hit_count(&fleet, 0, "new:"), KEY_COUNT);
-    assert_eq!(hit_count(&fleet, 0, "s:new:"), KEY_COUNT);
+    assert_eq!(hit_count(&cluster, 0, "new:"), KEY_COUNT);
+    assert_eq!(hit_count(&cluster, 0, "s:new:"), KEY_COUNT);
 }
 
 #[test]
 fn a_removed_node_serves_nothing_from_its_file() {
     needs!("etcd");
-    let mut fleet = start(1, &[]);
-    let snapshot = format!("--snapshot={}", fleet.file(1, "snapshot").display());
-    let memory = format!("--memory-file={}", fleet.file(1, "memory").display());
-    let state = fleet.state_file(1);
-    let leave = [&*snapshot, "--leave", "--leave-grace=0"];
-    for flags in [&[&*snapshot, &state][..], &[&snapshot], &[&memory], &leave] {
-        fleet.start_without_state(1, flags);
-        fleet.await_list(&[0, 1]);
-        store(&fleet, 1, "old:");
-        stop(&mut fleet, 1);
+    let mut cluster = start(1, &[]);
+    cluster[1].remove_flag(STATE);
+    let leave = [SNAPSHOT, "--leave", "--leave-grace=0"];
+    for flags in [&[SNAPSHOT, STATE][..], &[SNAPSHOT], &[MEMORY_FILE], &leave] {
+        cluster[1].start_unready(flags);
+        cluster.await_list(&[0, 1]);
+        store(&cluster, 1, "old:");
+        cluster[1].stop(Signal::USR1);
         if flags != leave {
-            publish(&fleet, &[0]);
+            publish(&cluster, &[0]);
         }
-        fleet.start_without_state(1, flags);
-        assert_eq!(hit_count(&fleet, 1, "old:"), 0, "{flags:?}");
-        fleet.await_log(1, "flushing its stale items");
-        fleet.await_list(&[0, 1]);
+        cluster[1].start_unready(flags);
+        assert_eq!(hit_count(&cluster, 1, "old:"), 0, "{flags:?}");
+        cluster[1].await_log("flushing its stale items");
+        cluster.await_list(&[0, 1]);
 
         // An ordinary restart keeps the new items, and does not bring back the old ones.
         if flags != leave {
-            store(&fleet, 1, "new:");
-            stop(&mut fleet, 1);
-            fleet.start_without_state(1, flags);
-            fleet.await_list(&[0, 1]);
-            let counts = ["old:", "new:"].map(|prefix| hit_count(&fleet, 1, prefix));
+            store(&cluster, 1, "new:");
+            cluster[1].stop(Signal::USR1);
+            cluster[1].start_unready(flags);
+            cluster.await_list(&[0, 1]);
+            let counts = ["old:", "new:"].map(|prefix| hit_count(&cluster, 1, prefix));
             assert_eq!(counts, [0, KEY_COUNT], "{flags:?}");
         }
-        stop(&mut fleet, 1);
+        cluster[1].stop(Signal::USR1);
     }
 }
 
 #[test]
 fn a_removed_node_that_starts_without_etcd_flushes_before_it_rejoins() {
     needs!("etcd");
-    let mut fleet = start(1, &[]);
-    let snapshot = format!("--snapshot={}", fleet.file(1, "snapshot").display());
-    let flags = [&*snapshot];
-    fleet.start(1, &flags);
-    fleet.await_list(&[0, 1]);
-    store(&fleet, 1, "old:");
-    stop(&mut fleet, 1);
-    publish(&fleet, &[0]);
-    fleet.etcd.kill();
-    fleet.start(1, &flags);
-    fleet.await_log(1, "serving the last list");
-    fleet.etcd.resume();
-    fleet.await_list(&[0, 1]);
-    assert_eq!(hit_count(&fleet, 1, "old:"), 0);
+    let mut cluster = start(1, &[]);
+    cluster[1].start_unready(&[SNAPSHOT]);
+    cluster.await_list(&[0, 1]);
+    store(&cluster, 1, "old:");
+    cluster[1].stop(Signal::USR1);
+    publish(&cluster, &[0]);
+    cluster.etcd().kill();
+    cluster[1].start_unready(&[SNAPSHOT]);
+    cluster[1].await_log("serving the last list");
+    cluster.etcd().resume();
+    cluster.await_list(&[0, 1]);
+    assert_eq!(hit_count(&cluster, 1, "old:"), 0);
 }
 
 #[test]
 fn a_first_start_and_a_restored_or_emptied_etcd_keep_all_items() {
     needs!("etcd");
-    let mut fleet = start(1, &[]);
-    fleet.etcd.save();
-    let snapshot = format!("--snapshot={}", fleet.file(1, "snapshot").display());
-    fleet.start_without_state(1, &[&snapshot, "--standby"]);
-    store(&fleet, 0, "k:");
-    store(&fleet, 1, "k:");
-    stop(&mut fleet, 1);
-    fleet.start_without_state(1, &[&snapshot]);
+    let mut cluster = start(1, &[]);
+    cluster.etcd().save();
+    cluster[1].remove_flag(STATE);
+    cluster[1].start_unready(&[SNAPSHOT, "--standby"]);
+    store(&cluster, 0, "k:");
+    store(&cluster, 1, "k:");
+    cluster[1].stop(Signal::USR1);
+    cluster[1].start_unready(&[SNAPSHOT]);
     for lose_data in [Etcd::restore, Etcd::restart_empty] {
-        let version = fleet.await_list(&[0, 1]);
-        lose_data(&mut fleet.etcd);
+        let version = cluster.await_list(&[0, 1]);
+        lose_data(cluster.etcd());
         assert!(wait_until(
-            || (0..2).all(|index| fleet.list(index).0 > version)
+            || (0..2).all(|index| cluster[index].list().0 > version)
         ));
-        fleet.await_list(&[0, 1]);
+        cluster.await_list(&[0, 1]);
         assert_eq!(
-            [0, 1].map(|index| hit_count(&fleet, index, "k:")),
+            [0, 1].map(|index| hit_count(&cluster, index, "k:")),
             [KEY_COUNT; 2]
         );
     }
@@ -157,23 +151,23 @@ fn a_first_start_and_a_restored_or_emptied_etcd_keep_all_items() {
 #[test]
 fn a_removed_node_keeps_the_items_that_a_rebalance_gives_it() {
     needs!("etcd");
-    let fleet = start(2, &[]);
-    publish(&fleet, &[0]);
-    fleet.await_list(&[0]);
-    store(&fleet, 0, "k:");
-    let first = fleet.hosts[0].address().to_string();
+    let cluster = start(2, &[]);
+    publish(&cluster, &[0]);
+    cluster.await_list(&[0]);
+    store(&cluster, 0, "k:");
+    let first = cluster[0].address().to_string();
     larder_ok(
         &first,
         &[
             "cluster",
             "join",
-            &fleet.nodes(&[1]),
+            &cluster.nodes(&[1]),
             "--placement=ketama",
             "--refresh=1",
         ],
     );
-    fleet.await_list(&[0, 1]);
-    let [kept, migrated] = [0, 1].map(|index| hit_count(&fleet, index, "k:"));
+    cluster.await_list(&[0, 1]);
+    let [kept, migrated] = [0, 1].map(|index| hit_count(&cluster, index, "k:"));
     assert!(
         migrated > 0 && kept + migrated == KEY_COUNT,
         "{kept} {migrated}"

@@ -1,91 +1,50 @@
 //! `--cluster-source file`.
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 
 use super::rebalance::{name, node};
-use crate::support::Server;
 use crate::support::cli::larder;
+use crate::support::host::STATE;
 use crate::support::process::wait_until;
 use crate::support::server::run;
+use crate::support::{Host, Server};
 
-/// A server with a nodes file and a state file.
-struct FileCluster {
-    folder: tempfile::TempDir,
-    server: Option<Server>,
+/// Starts a server with this nodes file, and a state file.
+fn start(text: &str) -> Host {
+    let mut host = Host::new(&["-U0", "--cluster-file=FILES.nodes", STATE, "-v"]);
+    host.write("nodes", text);
+    host.start(&[]);
+    host
 }
 
-impl FileCluster {
-    fn start(text: &str) -> Self {
-        let mut cluster = Self {
-            folder: tempfile::tempdir().expect("a folder"),
-            server: None,
-        };
-        cluster.write(text);
-        cluster.restart();
-        cluster
-    }
-
-    fn file(&self) -> PathBuf {
-        self.folder.path().join("nodes")
-    }
-
-    fn write(&self, text: &str) {
-        std::fs::write(self.file(), text).expect("a file");
-    }
-
-    fn restart(&mut self) {
-        self.server = None;
-        let file = format!("--cluster-file={}", self.file().display());
-        let state = self.folder.path().join("state");
-        let state = format!("--cluster-state={}", state.display());
-        self.server = Some(Server::start(&[&file, &state, "-v"]));
-    }
-
-    fn server(&self) -> &Server {
-        self.server.as_ref().expect("a daemon")
-    }
-
-    fn list(&self) -> (u32, String) {
-        read_list(self.server())
-    }
-
-    #[track_caller]
-    fn await_nodes(&self, nodes: &str) -> u32 {
-        let served = wait_until(|| self.list().1 == nodes);
-        assert!(served, "{:?}\n{}", self.list(), self.server().log());
-        self.list().0
-    }
-
-    #[track_caller]
-    fn await_log(&self, words: &str) {
-        let is_logged = wait_until(|| self.server().log().contains(words));
-        assert!(is_logged, "{words}: {}", self.server().log());
-    }
+#[track_caller]
+fn await_nodes(host: &Host, nodes: &str) -> u32 {
+    let served = wait_until(|| host.list().1 == nodes);
+    assert!(served, "{:?}\n{}", host.list(), host.log());
+    host.list().0
 }
 
 fn read_list(server: &Server) -> (u32, String) {
-    let mut client = server.connect();
-    client.send("config get cluster\r\n");
-    client.line();
-    let version = client.line().parse().expect("a version");
-    (version, client.line())
+    server.connect().node_list().expect("a list")
 }
 
 #[test]
 fn doctor_compares_the_nodes_of_two_lists_and_not_their_versions() {
     larder_test_support::long_running!();
-    let both = [(); 2].map(|()| FileCluster::start("version 1\na||11211\n"));
-    let nodes = both.each_ref().map(|it| node(it.server()));
-    let serve = |cluster: &FileCluster, version: u32, nodes: &[String]| {
-        cluster.write(&format!("version {version}\n{}\n", nodes.join("\n")));
-        cluster.server().signal(Signal::HUP);
-        assert!(wait_until(|| cluster.list().0 == version));
+    let both = [(); 2].map(|()| start("version 1\na||11211\n"));
+    let nodes = both.each_ref().map(|it| node(it));
+    let serve = |host: &Host, version: u32, nodes: &[String]| {
+        host.write(
+            "nodes",
+            format!("version {version}\n{}\n", nodes.join("\n")),
+        );
+        host.signal(Signal::HUP);
+        assert!(wait_until(|| host.list().0 == version));
     };
     let warns = || {
-        let output = larder(&name(both[0].server()), &["doctor"], b"");
+        let output = larder(&name(&both[0]), &["doctor"], b"");
         String::from_utf8_lossy(&output.stdout).contains("different versions")
     };
     serve(&both[0], 2, &nodes);
@@ -97,43 +56,40 @@ fn doctor_compares_the_nodes_of_two_lists_and_not_their_versions() {
 
 #[test]
 fn a_changed_file_is_served_and_an_invalid_one_is_ignored() {
-    let mut cluster = FileCluster::start("# two\nb|10.0.0.2|11211\na|10.0.0.1|11211\n");
-    let (first, nodes) = cluster.list();
+    let mut host = start("# two\nb|10.0.0.2|11211\na|10.0.0.1|11211\n");
+    let (first, nodes) = host.list();
     assert_eq!(nodes, "a|10.0.0.1|11211 b|10.0.0.2|11211");
 
     // The file is polled.
-    cluster.write("a|10.0.0.1|11211\n");
-    let second = cluster.await_nodes("a|10.0.0.1|11211");
+    host.write("nodes", "a|10.0.0.1|11211\n");
+    let second = await_nodes(&host, "a|10.0.0.1|11211");
     assert!(second > first);
 
     // Versions are in seconds, so the list changes in the next second at the earliest.
-    cluster.write("a|10.0.0.1|11211\nc||11211\n");
-    cluster.server().signal(Signal::HUP);
-    let third = cluster.await_nodes("a|10.0.0.1|11211 c||11211");
+    host.write("nodes", "a|10.0.0.1|11211\nc||11211\n");
+    host.signal(Signal::HUP);
+    let third = await_nodes(&host, "a|10.0.0.1|11211 c||11211");
     assert!(third > second);
 
-    cluster.write("a|10.0.0.1|11211\nnonsense\n");
-    cluster.server().signal(Signal::HUP);
-    cluster.await_log("line 2");
-    std::fs::remove_file(cluster.file()).expect("a file");
-    cluster.server().signal(Signal::HUP);
-    assert_eq!(cluster.list().0, third);
+    host.write("nodes", "a|10.0.0.1|11211\nnonsense\n");
+    host.signal(Signal::HUP);
+    host.await_log("line 2");
+    std::fs::remove_file(host.file("nodes")).expect("a file");
+    host.signal(Signal::HUP);
+    assert_eq!(host.list().0, third);
 
     // The state file keeps the list.
-    cluster.restart();
-    assert_eq!(
-        cluster.list(),
-        (third, "a|10.0.0.1|11211 c||11211".to_owned())
-    );
-    cluster.write("version 7\na|10.0.0.1|11211\n");
-    cluster.await_log("version 7 is not above");
-    assert_eq!(cluster.list().0, third);
+    host.start(&[]);
+    assert_eq!(host.list(), (third, "a|10.0.0.1|11211 c||11211".to_owned()));
+    host.write("nodes", "version 7\na|10.0.0.1|11211\n");
+    host.await_log("version 7 is not above");
+    assert_eq!(host.list().0, third);
 }
 
 #[test]
 fn servers_agree_on_the_version_of_a_file_that_changes_twice_in_a_second() {
-    let first = FileCluster::start("a|10.0.0.1|11211\n");
-    let file = format!("--cluster-file={}", first.file().display());
+    let first = start("a|10.0.0.1|11211\n");
+    let file = format!("--cluster-file={}", first.file("nodes").display());
     let second = Server::start(&[&file]);
     // Early in a second, so that both changes are in the same one.
     let early = || {
@@ -141,42 +97,42 @@ fn servers_agree_on_the_version_of_a_file_that_changes_twice_in_a_second() {
         now.expect("a time after 1970").subsec_millis() < 200
     };
     assert!(wait_until(early));
-    first.write("b|10.0.0.1|11211\n");
-    first.server().signal(Signal::HUP);
+    first.write("nodes", "b|10.0.0.1|11211\n");
+    first.signal(Signal::HUP);
     // Time for a server that would publish the first change immediately.
     let written = Instant::now();
     let is_late = || written.elapsed() > Duration::from_millis(300);
     wait_until(|| is_late() || first.list().1.starts_with('b'));
-    first.write("c|10.0.0.1|11211\n");
-    first.await_nodes("c|10.0.0.1|11211");
+    first.write("nodes", "c|10.0.0.1|11211\n");
+    await_nodes(&first, "c|10.0.0.1|11211");
     let agreed = wait_until(|| read_list(&second) == first.list());
     assert!(agreed, "{:?} and {:?}", read_list(&second), first.list());
 }
 
 #[test]
 fn the_version_in_the_file_is_used() {
-    let cluster = FileCluster::start("version 41\na|10.0.0.1|11211\n");
-    assert_eq!(cluster.list(), (41, "a|10.0.0.1|11211".to_owned()));
-    cluster.write("version 42\nb|10.0.0.1|11211\n");
-    assert_eq!(cluster.await_nodes("b|10.0.0.1|11211"), 42);
-    let mut client = cluster.server().connect();
+    let host = start("version 41\na|10.0.0.1|11211\n");
+    assert_eq!(host.list(), (41, "a|10.0.0.1|11211".to_owned()));
+    host.write("nodes", "version 42\nb|10.0.0.1|11211\n");
+    assert_eq!(await_nodes(&host, "b|10.0.0.1|11211"), 42);
+    let mut client = host.connect();
     client.send("config set cluster 0 10\r\n50\nc||1111\n\r\n");
     assert!(client.line().starts_with("CLIENT_ERROR"));
 }
 
 #[test]
 fn a_damaged_state_file_counts_as_missing() {
-    let mut cluster = FileCluster::start("version 8\na|10.0.0.1|11211\n");
-    let state = cluster.folder.path().join("state");
-    assert_eq!(cluster.list().0, 8);
+    let mut host = start("version 8\na|10.0.0.1|11211\n");
+    let state = host.file("state");
+    assert_eq!(host.list().0, 8);
     let saved = std::fs::read_to_string(&state).expect("a list");
     for damaged in ["", &saved.replace("10.0.0.1", "10.0.0.9")] {
         std::fs::write(&state, damaged).expect("a file");
         // A version that the saved list would refuse.
-        cluster.write("version 7\na|10.0.0.1|11211\n");
-        cluster.restart();
-        assert_eq!(cluster.list(), (7, "a|10.0.0.1|11211".to_owned()));
-        cluster.await_log("starting without the last node list");
+        host.write("nodes", "version 7\na|10.0.0.1|11211\n");
+        host.start(&[]);
+        assert_eq!(host.list(), (7, "a|10.0.0.1|11211".to_owned()));
+        host.await_log("starting without the last node list");
         let new = std::fs::read_to_string(&state).expect("a list");
         assert_eq!(new.lines().nth(1), Some("7"));
     }
@@ -251,17 +207,17 @@ fn a_refused_list_is_reported_until_it_is_corrected() {
     larder_test_support::long_running!();
     let others = [(); 2].map(|()| Server::start(&[]));
     let [first, second] = others.each_ref().map(node);
-    let mut cluster = FileCluster::start(&format!("version 1\n{first}\n"));
-    let is_reported = |cluster: &FileCluster| {
+    let mut host = start(&format!("version 1\n{first}\n"));
+    let is_reported = |host: &Host| {
         [&["doctor", "--json"], &["cluster", "nodes"]].map(|command| {
-            let output = larder(&name(cluster.server()), command, b"");
+            let output = larder(&name(host), command, b"");
             String::from_utf8_lossy(&output.stdout).contains("not above")
         })
     };
-    cluster.write(&format!("version 1\n{second}\n"));
-    assert!(wait_until(|| is_reported(&cluster) == [true; 2]));
-    cluster.restart();
-    assert!(wait_until(|| is_reported(&cluster) == [true; 2]));
-    cluster.write(&format!("version 2\n{second}\n"));
-    assert!(wait_until(|| is_reported(&cluster) == [false; 2]));
+    host.write("nodes", format!("version 1\n{second}\n"));
+    assert!(wait_until(|| is_reported(&host) == [true; 2]));
+    host.start(&[]);
+    assert!(wait_until(|| is_reported(&host) == [true; 2]));
+    host.write("nodes", format!("version 2\n{second}\n"));
+    assert!(wait_until(|| is_reported(&host) == [false; 2]));
 }

@@ -7,19 +7,15 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
-
-use super::fleet::read_list;
-use super::fresh_address;
 use super::rebalance::{REFRESH, RunningChange, name};
-use super::replication::proxy::{Network, Proxy};
 use crate::support::cli::larder_ok;
-use crate::support::process::{TIMEOUT_VARIABLE, test_timeout_s, wait_until};
+use crate::support::host::STATE;
+use crate::support::process::{TIMEOUT_VARIABLE, test_timeout_s};
+use crate::support::proxy::Network;
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
-use crate::support::server::{NODE_STATE, free_port};
 use crate::support::third_party::{needs, python, root};
-use crate::support::{Etcd, Server};
+use crate::support::{Cluster, Etcd, fresh_address};
 
 const LAG: Duration = Duration::from_millis(100);
 
@@ -150,166 +146,107 @@ impl Application {
     }
 }
 
-/// Four servers, of which the first is always listed.
-struct Cluster {
-    servers: Vec<Server>,
-    /// The ports that clients and the command use.
-    ports: [u16; 4],
-    folder: tempfile::TempDir,
-    proxies: Vec<Proxy>,
-    etcd: Option<Etcd>,
+/// Four servers, of which the first three are listed. The first always stays.
+fn start_cluster(setup: Setup, library: &str) -> Cluster {
+    let mut cluster = Cluster::new(4, &["-U0", "-m64", "-t2", STATE, "--advertise=ENTRY"]);
+    match setup {
+        Setup::File => cluster = cluster.with_file(&[0, 1, 2]),
+        Setup::Etcd => {
+            cluster = cluster.with_etcd(Etcd::start(fresh_address(), 1));
+            cluster.add_flags(&["--cluster-etcd-interval=100"]);
+        }
+        Setup::Replication => cluster.add_flags(&[&format!("--copies=s:={library}")]),
+        Setup::NetworkDelay => {
+            let network = Network {
+                round_trip: Duration::from_millis(2),
+                bytes_per_second: 100 << 20,
+            };
+            (0..4).for_each(|index| cluster[index].put_behind(network));
+        }
+    }
+    let cluster = cluster.start();
+    if setup == Setup::Etcd {
+        cluster.await_list(&[0, 1, 2, 3]);
+        let leave = ["cluster", "leave", &name(&cluster[3]), "--no-move"];
+        larder_ok(&name(&cluster[0]), &leave);
+    } else if setup != Setup::File {
+        cluster.join(&[1, 2]);
+    }
+    cluster.await_list(&[0, 1, 2]);
+    cluster
 }
 
-impl Cluster {
-    /// Lists the first three servers.
-    fn start(setup: Setup, library: &str) -> Self {
-        let mut cluster = Self {
-            servers: Vec::new(),
-            ports: [(); 4].map(|()| free_port()),
-            folder: tempfile::tempdir().expect("a directory"),
-            proxies: Vec::new(),
-            etcd: (setup == Setup::Etcd).then(|| Etcd::start(fresh_address(), 1)),
-        };
-        cluster.declare(&format!("version 1\n{}", cluster.entries(&[0, 1, 2])));
-        for index in 0..4 {
-            cluster.start_server(index, setup, library);
+/// The servers of the first node's list, as a client is given them.
+fn listed(cluster: &Cluster) -> String {
+    let (_, nodes) = cluster[0].list();
+    nodes.replace("|127.0.0.1|", ":").replace(' ', ",")
+}
+
+/// Runs the command, while one client follows the list at once, and the other one late.
+fn change(cluster: &Cluster, application: &mut Application, words: &[&str], node_count: usize) {
+    let old = listed(cluster);
+    let mut change = RunningChange::start(&cluster[0], words);
+    let errors = BufReader::new(change.errors());
+    thread::scope(|scope| {
+        let operator = scope.spawn(|| follow_instructions(cluster, errors, node_count));
+        let (mut published, mut overlap_count) = (None, 0);
+        while !change.has_ended() {
+            let new = listed(cluster);
+            if new != old {
+                published.get_or_insert_with(Instant::now);
+            }
+            let has_both = published.is_some_and(|at| at.elapsed() < BOTH_LISTS_TIME);
+            overlap_count += usize::from(has_both);
+            for _ in 0..4 {
+                application.step([if has_both { &old } else { &new }, &new]);
+            }
+            thread::sleep(Duration::from_millis(5));
         }
-        let run = |words: &[&str]| {
-            let words = [&["cluster"], words, &["--no-move"]].concat();
-            larder_ok(&name(&cluster.servers[0]), &words);
-        };
-        if setup == Setup::Etcd {
-            cluster.await_list(&[0, 1, 2, 3]);
-            run(&["leave", &cluster.address(3)]);
-        } else if setup != Setup::File {
-            run(&["join", &cluster.entries(&[1]), &cluster.entries(&[2])]);
+        let errors = operator.join().expect("the output of the command");
+        assert!(change.end().status.success(), "{errors}");
+        assert!(overlap_count > 0, "{errors}");
+    });
+    application.read_all(&listed(cluster));
+}
+
+/// Copies a list of `count` nodes that the command prints to the file. Returns the other lines.
+fn follow_instructions(cluster: &Cluster, errors: impl BufRead, count: usize) -> String {
+    let mut text = String::new();
+    let mut lines = errors.lines().map_while(Result::ok);
+    while let Some(line) = lines.next() {
+        text += &format!("{line}\n");
+        if line.contains("Now change the list") {
+            let list: Vec<_> = lines.by_ref().take(1 + count).collect();
+            cluster.declare(&list.join("\n"));
         }
-        cluster.await_list(&[0, 1, 2]);
-        cluster
     }
-
-    fn start_server(&mut self, index: usize, setup: Setup, library: &str) {
-        let mut port = self.ports[index];
-        let mut flags = vec![format!("--advertise={}", self.entries(&[index]))];
-        match setup {
-            Setup::File => {
-                let file = self.folder.path().join("nodes");
-                flags.push(format!("--cluster-file={}", file.display()));
-            }
-            Setup::Etcd => {
-                flags.extend(self.etcd.iter().flat_map(Etcd::flags));
-                flags.push("--cluster-etcd-interval=100".to_owned());
-            }
-            Setup::Replication => flags.push(format!("--copies=s:={library}")),
-            Setup::NetworkDelay => {
-                let network = Network {
-                    round_trip: Duration::from_millis(2),
-                    bytes_per_second: 100 << 20,
-                };
-                port = free_port();
-                let proxy = Proxy::start(self.ports[index], port, network);
-                self.proxies.push(proxy);
-            }
-        }
-        flags.push(format!("-p{port}"));
-        let mut all = vec!["-l127.0.0.1", "-U0", "-m64", "-t2", NODE_STATE];
-        all.extend(flags.iter().map(String::as_str));
-        self.servers.push(Server::start_bare(&all));
-    }
-
-    fn address(&self, index: usize) -> String {
-        format!("127.0.0.1:{}", self.ports[index])
-    }
-
-    fn entries(&self, indices: &[usize]) -> String {
-        let entry = |index: &usize| format!("127.0.0.1|127.0.0.1|{}", self.ports[*index]);
-        indices.iter().map(entry).collect::<Vec<_>>().join("\n")
-    }
-
-    fn declare(&self, text: &str) {
-        let [new, file] = ["new", "nodes"].map(|name| self.folder.path().join(name));
-        std::fs::write(&new, text).expect("a file");
-        std::fs::rename(new, file).expect("a file");
-        self.servers.iter().for_each(|it| it.signal(Signal::HUP));
-    }
-
-    /// The servers of the first node's list, as a client is given them.
-    fn listed(&self) -> String {
-        let (_, nodes) = read_list(&mut self.servers[0].connect()).expect("a list");
-        nodes.replace("|127.0.0.1|", ":").replace(' ', ",")
-    }
-
-    #[track_caller]
-    fn await_list(&self, indices: &[usize]) {
-        let has_list = |server: &Server| {
-            let (_, nodes) = read_list(&mut server.connect()).unwrap_or_default();
-            let is_listed = |index: &usize| nodes.contains(&self.entries(&[*index]));
-            nodes.split(' ').count() == indices.len() && indices.iter().all(is_listed)
-        };
-        let is_served = wait_until(|| indices.iter().all(|at| has_list(&self.servers[*at])));
-        assert!(is_served, "{}", self.servers[0].log());
-    }
-
-    /// Runs the command, while one client follows the list at once, and the other one late.
-    fn change(&self, application: &mut Application, words: &[&str], node_count: usize) {
-        let old = self.listed();
-        let mut change = RunningChange::start(&self.servers[0], words);
-        let errors = BufReader::new(change.errors());
-        thread::scope(|scope| {
-            let operator = scope.spawn(|| self.follow_instructions(errors, node_count));
-            let (mut published, mut overlap_count) = (None, 0);
-            while !change.has_ended() {
-                let new = self.listed();
-                if new != old {
-                    published.get_or_insert_with(Instant::now);
-                }
-                let has_both = published.is_some_and(|at| at.elapsed() < BOTH_LISTS_TIME);
-                overlap_count += usize::from(has_both);
-                for _ in 0..4 {
-                    application.step([if has_both { &old } else { &new }, &new]);
-                }
-                thread::sleep(Duration::from_millis(5));
-            }
-            let errors = operator.join().expect("the output of the command");
-            assert!(change.end().status.success(), "{errors}");
-            assert!(overlap_count > 0, "{errors}");
-        });
-        application.read_all(&self.listed());
-    }
-
-    /// Copies a list of `count` nodes that the command prints to the file. Returns the other lines.
-    fn follow_instructions(&self, errors: impl BufRead, count: usize) -> String {
-        let mut text = String::new();
-        let mut lines = errors.lines().map_while(Result::ok);
-        while let Some(line) = lines.next() {
-            text += &format!("{line}\n");
-            if line.contains("Now change the list") {
-                let list: Vec<_> = lines.by_ref().take(1 + count).collect();
-                self.declare(&list.join("\n"));
-            }
-        }
-        text
-    }
+    text
 }
 
 /// Beyond the everyday scale, each setup also runs with the other library.
 fn join_leave_and_replace(setup: Setup, libraries: [&str; 2]) {
     for library in &libraries[..scaled(1, 2, 2)] {
-        let cluster = Cluster::start(setup, library);
+        let cluster = start_cluster(setup, library);
         let mut application = Application {
             library: Library::start(library),
             random: SeededRandom::from_seed(1),
             history: HashMap::new(),
         };
-        application.fill(&cluster.listed());
+        application.fill(&listed(&cluster));
         let options = ["--placement", library, "--refresh", REFRESH];
-        let [second, fourth] = [1, 3].map(|index| cluster.entries(&[index]));
+        let [second, fourth] = [1, 3].map(|index| cluster[index].entry());
+        let address = |index: usize| format!("127.0.0.1:{}", cluster[index].port);
         for (words, indices) in [
             (&["join", &fourth][..], &[0, 1, 2, 3][..]),
-            (&["leave", &cluster.address(1)], &[0, 2, 3]),
-            (&["replace", &cluster.address(2), &second], &[0, 1, 3]),
+            (&["leave", &address(1)], &[0, 2, 3]),
+            (&["replace", &address(2), &second], &[0, 1, 3]),
         ] {
-            cluster.change(&mut application, &[words, &options].concat(), indices.len());
+            change(
+                &cluster,
+                &mut application,
+                &[words, &options].concat(),
+                indices.len(),
+            );
             cluster.await_list(indices);
         }
     }

@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::application::{Application, KEY_IS_MOVING};
 use super::sampling::sampled_json;
 use crate::support::cli::{command, larder_fails, larder_json, larder_ok};
+use crate::support::host::STATE;
 use crate::support::process::{Running, test_timeout, wait_until};
 use crate::support::random::SeededRandom;
 use crate::support::scale::everyday_or;
@@ -228,11 +229,7 @@ pub(super) fn await_items(server: &Server) {
 #[track_caller]
 pub(super) fn await_nodes(server: &Server, count: usize) {
     let mut client = server.connect();
-    let served = wait_until(|| {
-        client.send("config get cluster\r\n");
-        let lines = [(); 5].map(|()| client.line());
-        lines[2].split(' ').count() == count
-    });
+    let served = wait_until(|| client.node_list().expect("a list").1.split(' ').count() == count);
     assert!(served, "{}", server.log());
 }
 
@@ -341,34 +338,8 @@ pub(super) fn keys_on(server: &Server, all: &[&Server], prefix: &str, count: usi
     keys.filter(is_there).take(count).collect()
 }
 
-/// Server with a fixed port, whose items and node list outlive a restart.
-pub(super) struct LastingServer {
-    folder: tempfile::TempDir,
-    pub(super) port: u16,
-}
-
-impl LastingServer {
-    pub(super) fn new() -> Self {
-        Self {
-            folder: tempfile::tempdir().expect("a temporary folder"),
-            port: free_port(),
-        }
-    }
-
-    pub(super) fn start(&self, flags: &[&str]) -> Server {
-        let file = |name| self.folder.path().join(name).display().to_string();
-        let port = format!("-p{}", self.port);
-        let (memory, state) = (file("memory"), format!("--cluster-state={}", file("state")));
-        let own = ["-l127.0.0.1", &port, "-U0", "-m16", "-e", &memory, &state];
-        Server::start_bare(&[&own, flags].concat())
-    }
-
-    /// Shuts a server down so that it keeps its items.
-    pub(super) fn stop(server: &mut Server) {
-        server.signal(Signal::USR1);
-        assert!(server.await_exit().success(), "{}", server.log());
-    }
-}
+/// The flags of a host whose items and node list outlive a restart.
+pub(super) const LASTING: [&str; 4] = ["-U0", "-m16", "-eFILES.memory", STATE];
 
 #[test]
 fn a_node_that_would_forget_the_list_cannot_join() {

@@ -5,14 +5,15 @@ use rustix::process::Signal;
 
 use super::application::Application;
 use super::rebalance::{
-    LastingServer, ListClient, REFRESH, RunningChange, await_items, check, cluster, connect, count,
-    fill, filled, name, node, owner, start_join, start_on,
+    LASTING, ListClient, REFRESH, RunningChange, await_items, check, cluster, count, fill, filled,
+    name, node, owner, start_join, start_on,
 };
 use crate::cli_status::{column, status};
-use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok};
+use crate::support::host::STATE;
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
+use crate::support::{Cluster, Host, Server};
 
 const KEY_COUNT: usize = 2000;
 
@@ -332,21 +333,18 @@ fn a_second_change_at_the_same_time_is_refused() {
 #[test]
 fn a_join_is_repeated_after_an_old_node_has_restarted_during_the_copy() {
     larder_test_support::long_running!();
-    let lasting = LastingServer::new();
-    let mut servers = [
-        Server::start_node(&[]),
-        lasting.start(&[]),
-        Server::start_node(&[]),
-    ];
-    connect(&servers[..2]);
-    let keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 3000);
-    let change = start_join(&servers[0], &servers[2], &[]);
-    await_items(&servers[2]);
-    LastingServer::stop(&mut servers[1]);
+    let mut cluster = Cluster::new(3, &["-U0", STATE]);
+    cluster[1] = Host::new(&LASTING);
+    let mut cluster = cluster.start();
+    cluster.join(&[1]);
+    let keys = fill(Rules::Ketama, &[&cluster[0], &cluster[1]], "key", 3000);
+    let change = start_join(&cluster[0], &cluster[2], &[]);
+    await_items(&cluster[2]);
+    cluster[1].stop(Signal::USR1);
     change.fail(UNCHANGED);
-    servers[1] = lasting.start(&[]);
+    cluster[1].start(&[]);
 
-    let all = servers.each_ref();
+    let all = [0, 1, 2].map(|index| &*cluster[index]);
     let result = run(all[0], &["join", &node(all[2])]);
     // Only the keys that move from the restarted node may be lost.
     let (restarted, others) = split(&keys, all[1], &all[..2]);
@@ -360,23 +358,22 @@ fn a_join_is_repeated_after_an_old_node_has_restarted_during_the_copy() {
 /// Restarts a node with its items. The shares of the other nodes go on.
 #[track_caller]
 fn restart_after_the_publication(index: usize) {
-    let lasting = [(); 3].map(|()| LastingServer::new());
-    let mut servers = lasting.each_ref().map(|it| it.start(&[]));
-    connect(&servers[..2]);
+    let mut cluster = Cluster::new(3, &LASTING).start();
+    cluster.join(&[1]);
     let PublishedJoin {
         mut change,
         moving,
         staying,
-    } = PublishedJoin::start(servers.each_ref());
+    } = PublishedJoin::start([0, 1, 2].map(|index| &*cluster[index]));
     let (lost, kept) = match index {
         2 => (moving, Vec::new()),
-        _ => split(&moving, &servers[index], &[&servers[0], &servers[1]]),
+        _ => split(&moving, &cluster[index], &[&cluster[0], &cluster[1]]),
     };
-    LastingServer::stop(&mut servers[index]);
-    change.await_message(&format!("lost contact with {}", node(&servers[index])));
-    servers[index] = lasting[index].start(&[]);
+    cluster[index].stop(Signal::USR1);
+    change.await_message(&format!("lost contact with {}", node(&cluster[index])));
+    cluster[index].start(&[]);
 
-    let all = servers.each_ref();
+    let all = [0, 1, 2].map(|index| &*cluster[index]);
     let (mut early, mut late) = (ListClient::new(&all), ListClient::new(&all[..2]));
     // The command lets the target serve as soon as the source is closed for good.
     for key in &lost {

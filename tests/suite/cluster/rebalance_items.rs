@@ -10,17 +10,18 @@ use larder::cluster::placement::{Client as Rules, Placement};
 use rustix::process::Signal;
 
 use super::application::Application;
-use super::fleet::Fleet;
+use super::etcd::running_on_etcd;
 use super::rebalance::{
     RunningChange, await_nodes, change, cluster, connect, count, fill, name, node, owner,
 };
 use super::sampling::{sampled, sampled_json, sampled_ok};
 use crate::support::cli::{larder, larder_fails, larder_json, larder_ok, larder_with};
+use crate::support::host::STATE;
 use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
 use crate::support::server::{NODE_STATE, free_port};
 use crate::support::third_party::needs;
-use crate::support::{Authority, Client, Server, path_text, text_file};
+use crate::support::{Authority, Client, Cluster, Server, path_text, text_file};
 
 /// Few items need no requests to find the rules of the clients.
 const QUICK: [&str; 4] = ["--placement", "ketama", "--refresh", "0.1"];
@@ -267,28 +268,14 @@ fn a_node_without_a_state_file_is_refused_although_a_file_has_its_list() {
 #[test]
 fn with_a_nodes_file_the_command_waits_for_the_new_list() {
     larder_test_support::long_running!();
-    let file = text_file("");
-    let ports = [free_port(), free_port()];
-    let line = |port: u16| format!("127.0.0.1|127.0.0.1|{port}\n");
-    std::fs::write(file.path(), format!("version 1\n{}", line(ports[0]))).expect("a file");
-    let source = format!("--cluster-file={}", file.path().display());
-    let servers = ports.map(|port| {
-        let port = format!("-p{port}");
-        Server::start_bare(&[
-            "-l127.0.0.1",
-            &port,
-            "-U0",
-            NODE_STATE,
-            &source,
-            "-oidle_timeout=2",
-        ])
-    });
-    let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
+    let flags = ["-U0", STATE, "-oidle_timeout=2"];
+    let cluster = Cluster::new(2, &flags).with_file(&[0]).start();
+    let keys = fill(Rules::Ketama, &[&cluster[0]], "key", 1000);
     // Operators need longer than clients. Clients have the old list until then, and their whole time after it.
     let refresh = Duration::from_secs(4);
     let change = |words: &[&str], count: usize, version: u32| {
         let words = [words, &["--placement", "ketama", "--refresh", "4"]].concat();
-        let mut change = RunningChange::start(&servers[0], &words);
+        let mut change = RunningChange::start(&cluster[0], &words);
         let mut lines = BufReader::new(change.errors())
             .lines()
             .map(|line| line.expect("text"));
@@ -297,8 +284,7 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
         let list: Vec<String> = lines.by_ref().take(1 + count).collect();
         std::thread::sleep(refresh);
         let changed = Instant::now();
-        std::fs::write(file.path(), list.join("\n")).expect("a file");
-        servers.iter().for_each(|server| server.signal(Signal::HUP));
+        cluster.declare(&list.join("\n"));
         let rest = std::thread::spawn(move || lines.count());
         let result = change.succeed();
         assert!(changed.elapsed() >= refresh, "{result}");
@@ -306,35 +292,29 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
         let list = format!("version {version}, {count} nodes");
         assert!(result.starts_with(&list), "{result}");
     };
-    change(&["join", &node(&servers[1])], 2, 2);
-    let both = [&servers[0], &servers[1]];
-    for server in both {
+    change(&["join", &node(&cluster[1])], 2, 2);
+    let both = cluster.servers();
+    for server in &both {
         let mut own = keys.clone();
         own.retain(|key| owner(Rules::Ketama, &both, key).address() == server.address());
         assert_eq!(count(server, &own), own.len());
     }
     // The node that leaves is asked.
-    change(&["leave", &name(&servers[0])], 1, 3);
-    assert_eq!(count(&servers[1], &keys), keys.len());
+    change(&["leave", &name(&cluster[0])], 1, 3);
+    assert_eq!(count(&cluster[1], &keys), keys.len());
 }
 
 #[test]
 fn no_other_command_publishes_a_change_that_was_given_up() {
     larder_test_support::long_running!();
-    let ports = [(); 4].map(|()| free_port());
-    let entry = |port| format!("127.0.0.1|127.0.0.1|{port}\n");
-    let entries: String = ports[..3].iter().map(entry).collect();
-    let file = text_file(&format!("version 1\n{entries}"));
-    let source = format!("--cluster-file={}", file.path().display());
-    let servers = ports.map(|port| {
-        let port = format!("-p{port}");
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", NODE_STATE, &source])
-    });
-    let listed = [&servers[0], &servers[1], &servers[2]];
+    let cluster = Cluster::new(4, &["-U0", STATE])
+        .with_file(&[0, 1, 2])
+        .start();
+    let listed: [&Server; 3] = [&cluster[0], &cluster[1], &cluster[2]];
     let keys = fill(Rules::Ketama, &listed, "key", 300);
     // Interrupts a command when it asks for the new list, and returns what it has printed until then.
     let give_up = |words: &[&str]| {
-        let mut change = RunningChange::start(&servers[0], &[words, &QUICK[..]].concat());
+        let mut change = RunningChange::start(&cluster[0], &[words, &QUICK[..]].concat());
         let lines = BufReader::new(change.errors()).lines();
         let mut printed = String::new();
         for line in lines.map_while(Result::ok) {
@@ -347,28 +327,28 @@ fn no_other_command_publishes_a_change_that_was_given_up() {
         assert!(!change.end().status.success());
         printed
     };
-    let join = ["join", &node(&servers[3])];
+    let join = ["join", &node(&cluster[3])];
     give_up(&join);
     // The same command starts over.
     assert!(!give_up(&join).contains("abandoning"));
 
-    let printed = give_up(&["leave", &name(&servers[2])]);
+    let printed = give_up(&["leave", &name(&cluster[2])]);
     let abandoned = format!(
         "abandoning an unpublished change, which adds {}",
-        name(&servers[3])
+        name(&cluster[3])
     );
     assert!(printed.contains(&abandoned), "{printed}");
-    assert_eq!(count(&servers[3], &keys), 0, "{printed}");
+    assert_eq!(count(&cluster[3], &keys), 0, "{printed}");
 
     let clean = ["cluster", "clean", "--placement=ketama", "--refresh=0.1"];
     let dry_run = larder(
-        &name(&servers[0]),
+        &name(&cluster[0]),
         &[&clean[..], &["--dry-run"]].concat(),
         b"",
     );
     let announced = String::from_utf8_lossy(&dry_run.stderr);
     assert!(announced.contains("would first abandon"), "{announced}");
-    larder_ok(&name(&servers[0]), &clean);
+    larder_ok(&name(&cluster[0]), &clean);
     let counts = listed.map(|server| count(server, &keys));
     assert_eq!(counts.iter().sum::<usize>(), keys.len());
     for server in listed {
@@ -381,31 +361,19 @@ fn no_other_command_publishes_a_change_that_was_given_up() {
 #[test]
 fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() {
     larder_test_support::long_running!();
-    let ports = [(); 3].map(|()| free_port());
-    let list = |version: u32, ports: &[u16]| {
-        let entry = |port| format!("127.0.0.1|127.0.0.1|{port}\n");
-        let entries: String = ports.iter().map(entry).collect();
-        format!("version {version}\n{entries}")
-    };
-    let file = text_file(&list(1, &ports[..2]));
-    let source = format!("--cluster-file={}", file.path().display());
-    let servers = ports.map(|port| {
-        let port = format!("-p{port}");
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", NODE_STATE, &source])
-    });
-    fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 100);
-    let join = ["join", &node(&servers[2]), "--timeout=2"];
-    let mut change = RunningChange::start(&servers[0], &[&join, &QUICK[..]].concat());
+    let cluster = Cluster::new(3, &["-U0", STATE]).with_file(&[0, 1]).start();
+    fill(Rules::Ketama, &[&cluster[0], &cluster[1]], "key", 100);
+    let join = ["join", &node(&cluster[2]), "--timeout=2"];
+    let mut change = RunningChange::start(&cluster[0], &[&join, &QUICK[..]].concat());
     let mut lines = BufReader::new(change.errors())
         .lines()
         .map_while(Result::ok);
     assert!(lines.any(|line| line.contains("Now change the list")));
-    servers[1].pause();
-    std::fs::write(file.path(), list(2, &ports)).expect("a file");
-    servers.iter().for_each(|server| server.signal(Signal::HUP));
+    cluster[1].pause();
+    cluster.declare(&cluster.file_text(2, &[0, 1, 2]));
     assert!(wait_until(|| change.has_ended()));
     let errors = lines.collect::<Vec<_>>().join("\n");
-    let hanging = node(&servers[1]);
+    let hanging = node(&cluster[1]);
     assert!(
         errors.contains(&format!("lost contact with {hanging}")),
         "{errors}"
@@ -421,24 +389,14 @@ fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() 
 #[test]
 fn a_killed_change_of_dns_names_is_finished_by_repeating_it() {
     larder_test_support::long_running!();
-    let file = text_file("");
-    let ports = [(); 2].map(|()| free_port());
-    let declare = |ports: &[u16]| {
-        let names = ports.iter().map(|port| format!("localhost:{port}\n"));
-        std::fs::write(file.path(), names.collect::<String>()).expect("a file");
-    };
-    let [old, new] = ports;
-    declare(&[old]);
-    let source = format!("--cluster-dns-names={}", file.path().display());
-    let start = |port| {
-        let port = format!("-p{port}");
-        Server::start_bare(&["-l127.0.0.1", &port, "-U0", NODE_STATE, &source])
-    };
-    let servers = [start(old), start(new)];
-    let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
+    let cluster = Cluster::new(2, &["-U0", STATE, "--cluster-dns-names=FILES.nodes"]);
+    let ports @ [old, new] = [0, 1].map(|index| cluster[index].port);
+    cluster.declare(&format!("localhost:{old}\n"));
+    let cluster = cluster.start();
+    let keys = fill(Rules::Ketama, &[&cluster[0]], "key", 1000);
     let node = format!("localhost|127.0.0.1|{new}");
     let join = [&["join", &node], &QUICK[..]].concat();
-    let mut change = RunningChange::start(&servers[0], &join);
+    let mut change = RunningChange::start(&cluster[0], &join);
     let mut lines = BufReader::new(change.errors()).lines();
     let asks = lines.find(|line| line.as_ref().is_ok_and(|line| line.contains("Now change")));
     let asks = asks.expect("a line").expect("text");
@@ -447,11 +405,10 @@ fn a_killed_change_of_dns_names_is_finished_by_repeating_it() {
     assert_eq!(names, ports.map(|port| format!("localhost:{port}")).into());
     change.signal(Signal::KILL);
     change.end();
-    declare(&ports);
-    servers.iter().for_each(|server| server.signal(Signal::HUP));
-    await_nodes(&servers[0], 2);
+    cluster.declare(&format!("localhost:{old}\nlocalhost:{new}\n"));
+    await_nodes(&cluster[0], 2);
     let join = [&["cluster"], &join[..]].concat();
-    let result = larder_ok(&name(&servers[0]), &join);
+    let result = larder_ok(&name(&cluster[0]), &join);
     assert!(result.contains(", 2 nodes"), "{result}");
     assert!(result.contains("may have cost moving items"), "{result}");
     // The moving items are lost, but their keys can be written at once.
@@ -461,22 +418,22 @@ fn a_killed_change_of_dns_names_is_finished_by_repeating_it() {
     let (moved, kept): (Vec<_>, Vec<_>) = keys.into_iter().partition(|key| {
         list.nodes()[placement.owner(key.as_bytes()).expect("a node")].port() == new
     });
-    assert_eq!(count(&servers[0], &kept), kept.len());
-    assert_eq!(servers.each_ref().map(|it| count(it, &moved)), [0, 0]);
-    store(&mut servers[1].connect(), &format!("{} 1", moved[0]), "x");
+    assert_eq!(count(&cluster[0], &kept), kept.len());
+    assert_eq!([0, 1].map(|it| count(&cluster[it], &moved)), [0, 0]);
+    store(&mut cluster[1].connect(), &format!("{} 1", moved[0]), "x");
 }
 
 #[test]
 fn items_move_in_a_cluster_on_etcd() {
     needs!("etcd");
-    let fleet = Fleet::running(3);
-    let first = fleet.hosts[0].address();
+    let cluster = running_on_etcd(3);
+    let first = cluster[0].address();
     let application = Application::new(Rules::Pymemcache, first, 4000);
-    let last = fleet.nodes(&[2]);
+    let last = cluster.nodes(&[2]);
     let (last_name, _) = last.split_once('|').expect("a node");
     let first = first.to_string();
     let application = change(application, &first, &["leave", last_name]);
-    fleet.await_list(&[0, 1]);
+    cluster.await_list(&[0, 1]);
     change(application, &first, &["join", &last]);
-    fleet.await_list(&[0, 1, 2]);
+    cluster.await_list(&[0, 1, 2]);
 }

@@ -1,17 +1,17 @@
 //! Which items remain after a join that is abandoned, refused, or has nothing to migrate.
 
 use std::io::{BufRead, BufReader};
-use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use larder::cluster::placement::Client as Rules;
 use rustix::process::Signal;
-use tempfile::TempDir;
 
 use super::rebalance::{RunningChange, await_nodes, cluster, count, fill, name, node, owner};
 use crate::support::cli::larder;
+use crate::support::host::STATE;
 use crate::support::process::wait_until;
 use crate::support::server::{NODE_STATE, free_port};
-use crate::support::{Server, text_file};
+use crate::support::{Cluster, Server, fresh_address, text_file};
 
 /// With this scheme, a join also migrates keys between the listed nodes.
 const RULES: Rules = Rules::Gomemcache;
@@ -19,6 +19,8 @@ const RULES: Rules = Rules::Gomemcache;
 const NAMED: [&str; 2] = ["--placement=gomemcache", "--refresh=0.1"];
 
 const REPLICATED: &str = "--copies=key=gomemcache";
+
+const SNAPSHOT: &str = "--snapshot=FILES.items";
 
 fn entry(port: u16) -> String {
     format!("127.0.0.1|127.0.0.1|{port}")
@@ -44,108 +46,85 @@ fn is_paused(server: &Server) -> bool {
     paused.expect("a field") != "0"
 }
 
+/// The keys that [`start`] stores.
+static KEYS: LazyLock<Vec<String>> =
+    LazyLock::new(|| (0..300).map(|number| format!("key:{number}")).collect());
+
 /// Two listed nodes with items and a new node, each with its own list file.
-struct FileCluster {
-    servers: Vec<Server>,
-    ports: [u16; 3],
-    directory: TempDir,
-    keys: Vec<String>,
+fn start(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::new(3, &["-U0", STATE]).with_file(&[0, 1]);
+    (0..3).for_each(|index| cluster[index].start(flags));
+    fill(RULES, &listed(&cluster), "key", KEYS.len());
+    cluster
 }
 
-impl FileCluster {
-    fn start(flags: &[&str]) -> Self {
-        let ports = [(); 3].map(|()| free_port());
-        let mut cluster = Self {
-            servers: Vec::new(),
-            ports,
-            directory: tempfile::tempdir().expect("a directory"),
-            keys: Vec::new(),
-        };
-        for index in 0..3 {
-            std::fs::write(cluster.file(index), list(1, &ports[..2])).expect("a file");
-            let server = cluster.launch(Server::start_bare, index, flags);
-            cluster.servers.push(server);
-        }
-        cluster.keys = fill(
-            RULES,
-            &[&cluster.servers[0], &cluster.servers[1]],
-            "key",
-            300,
-        );
-        cluster
-    }
+fn listed(cluster: &Cluster) -> [&Server; 2] {
+    [&cluster[0], &cluster[1]]
+}
 
-    fn file(&self, index: usize) -> PathBuf {
-        self.directory.path().join(format!("nodes-{index}"))
-    }
+/// Waits until each listed node has all these keys.
+#[track_caller]
+fn await_replicas(cluster: &Cluster, keys: &[String]) {
+    let has_all = |server| count(server, keys) == keys.len();
+    assert!(wait_until(|| listed(cluster).into_iter().all(has_all)));
+}
 
-    fn launch(&self, start: fn(&[&str]) -> Server, index: usize, flags: &[&str]) -> Server {
-        let port = format!("-p{}", self.ports[index]);
-        let source = format!("--cluster-file={}", self.file(index).display());
-        let state = format!("--cluster-state={}.state", self.file(index).display());
-        start(&[&["-l127.0.0.1", &port, "-U0", &source, &state], flags].concat())
-    }
+fn start_replicated() -> Cluster {
+    let cluster = start(&[REPLICATED]);
+    await_replicas(&cluster, &KEYS);
+    cluster
+}
 
-    /// Runs the join, calls `stop` when it asks for the new list, and returns what it prints afterwards.
-    fn stop_join(&self, stop: impl FnOnce(&RunningChange)) -> String {
-        self.stop_change(&["join", &node(&self.servers[2])], stop)
-    }
+/// Runs a command that adds the last host. When it asks for the new list, calls `inspect` and kills it.
+fn kill_change(cluster: &Cluster, words: &[&str], inspect: impl FnOnce()) {
+    let mut change = RunningChange::start(&cluster[0], &[words, &NAMED].concat());
+    let mut lines = BufReader::new(change.errors())
+        .lines()
+        .map_while(Result::ok);
+    assert!(lines.any(|line| line.contains("Now change the list")));
+    assert!(count(&cluster[2], &KEYS) > 0);
+    inspect();
+    change.signal(Signal::KILL);
+    assert!(!change.end().status.success());
+}
 
-    /// Like [`Self::stop_join`], for any command that adds the last server.
-    fn stop_change(&self, words: &[&str], stop: impl FnOnce(&RunningChange)) -> String {
-        let mut change = RunningChange::start(&self.servers[0], &[words, &NAMED].concat());
-        let mut lines = BufReader::new(change.errors())
-            .lines()
-            .map_while(Result::ok);
-        assert!(lines.any(|line| line.contains("Now change the list")));
-        assert!(count(self.servers.last().expect("a new node"), &self.keys) > 0);
-        stop(&change);
-        let printed = lines.collect();
-        assert!(!change.end().status.success());
-        printed
-    }
+fn kill_join(cluster: &Cluster) {
+    kill_change(cluster, &["join", &node(&cluster[2])], || ());
+}
 
-    /// Each listed node has all keys.
-    fn replicated() -> Self {
-        let cluster = Self::start(&[REPLICATED]);
-        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
-        assert!(wait_until(|| cluster.servers[..2].iter().all(has_all)));
-        cluster
-    }
-
-    fn with_killed_join() -> Self {
-        let cluster = Self::start(&[]);
-        cluster.stop_join(|join| join.signal(Signal::KILL));
-        cluster
-    }
+fn kill_replace_of_second(cluster: &Cluster) {
+    let replace = ["replace", &name(&cluster[1]), &node(&cluster[2])];
+    kill_change(cluster, &replace, || ());
 }
 
 #[test]
 fn an_abandoned_join_leaves_no_migrated_item_for_a_late_list() {
     larder_test_support::long_running!();
-    let cluster = FileCluster::with_killed_join();
-    let servers = &cluster.servers;
+    let cluster = start(&[]);
+    kill_join(&cluster);
+    let servers = cluster.servers();
     // Any other change abandons the join, although this one fails afterwards.
-    expect(&servers[0], &["join", &node(&servers[1])], 1, "abandoning");
-    let counts = [0, 1, 2].map(|index| count(&servers[index], &cluster.keys));
-    assert_eq!((counts[0] + counts[1], counts[2]), (cluster.keys.len(), 0));
+    expect(servers[0], &["join", &node(servers[1])], 1, "abandoning");
+    let counts = [0, 1, 2].map(|index| count(servers[index], &KEYS));
+    assert_eq!((counts[0] + counts[1], counts[2]), (KEYS.len(), 0));
 }
 
 #[test]
 fn an_abandoned_join_deletes_nothing_on_a_node_of_another_cluster() {
     larder_test_support::long_running!();
-    let cluster = FileCluster::with_killed_join();
-    let new = &cluster.servers[2];
+    let cluster = start(&[]);
+    kill_join(&cluster);
+    let new = &cluster[2];
     let other = list(2, &[new.address().port(), free_port(), free_port()]);
-    std::fs::write(cluster.file(2), other).expect("a file");
+    new.write("nodes", other);
     new.signal(Signal::HUP);
     await_nodes(new, 3);
-    assert_eq!(count(new, &cluster.keys), 0);
+    assert_eq!(count(new, &KEYS), 0);
     // The node refuses the keys that it would have gained, until the join is abandoned.
     let own = fill(RULES, &[new], "own", 50);
     let before = count(new, &own);
     assert!((1..own.len()).contains(&before), "{before}");
-    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    expect(&cluster[0], &["clean"], 0, "abandoning");
     assert_eq!(count(new, &own), before);
     assert_eq!(count(new, &fill(RULES, &[new], "own", 50)), own.len());
 }
@@ -153,12 +132,13 @@ fn an_abandoned_join_deletes_nothing_on_a_node_of_another_cluster() {
 #[test]
 fn a_join_is_abandoned_although_the_new_node_is_unreachable() {
     larder_test_support::long_running!();
-    let mut cluster = FileCluster::with_killed_join();
-    cluster.servers.pop();
-    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
-    let counts = cluster.servers.iter().map(|it| count(it, &cluster.keys));
-    assert_eq!(counts.sum::<usize>(), cluster.keys.len());
-    for server in &cluster.servers {
+    let mut cluster = start(&[]);
+    kill_join(&cluster);
+    cluster[2].stop(Signal::KILL);
+    expect(&cluster[0], &["clean"], 0, "abandoning");
+    let counts = listed(&cluster).map(|it| count(it, &KEYS));
+    assert_eq!(counts.iter().sum::<usize>(), KEYS.len());
+    for server in listed(&cluster) {
         assert_eq!(
             server.connect().find_stat("stats cluster", "rebalance"),
             None
@@ -169,19 +149,15 @@ fn a_join_is_abandoned_although_the_new_node_is_unreachable() {
 #[test]
 fn replication_pauses_during_a_join_and_resumes_by_itself_after_a_killed_one() {
     larder_test_support::long_running!();
-    let cluster = FileCluster::replicated();
-    let listed = [&cluster.servers[0], &cluster.servers[1]];
+    let cluster = start_replicated();
+    let listed = listed(&cluster);
     let mut were_paused = [false; 2];
-    cluster.stop_join(|join| {
-        were_paused = listed.map(is_paused);
-        join.signal(Signal::KILL);
-    });
+    let join = ["join", &node(&cluster[2])];
+    kill_change(&cluster, &join, || were_paused = listed.map(is_paused));
     assert_eq!(were_paused, [true; 2]);
     assert!(wait_until(|| !listed.into_iter().any(is_paused)));
-    let keys = [cluster.keys.clone(), fill(RULES, &listed, "key:later", 50)].concat();
-    assert!(wait_until(|| listed
-        .iter()
-        .all(|it| count(it, &keys) == keys.len())));
+    let keys = [KEYS.clone(), fill(RULES, &listed, "key:later", 50)].concat();
+    await_replicas(&cluster, &keys);
 }
 
 #[test]
@@ -223,11 +199,7 @@ fn a_join_on_an_empty_node_keeps_the_items_of_a_running_cluster() {
 #[test]
 fn the_only_node_with_items_keeps_them_under_a_new_address() {
     let [first, moved] = [(); 2].map(|()| Server::start_node(&[]));
-    let before = format!(
-        "127.0.0.1|{}|{}",
-        super::fresh_address(),
-        moved.address().port()
-    );
+    let before = format!("127.0.0.1|{}|{}", fresh_address(), moved.address().port());
     expect(
         &first,
         &["join", &before, "--no-move"],
@@ -261,7 +233,7 @@ fn a_new_node_that_refuses_connections_is_not_listed_without_its_items() {
 fn a_listed_server_keeps_its_items_if_it_joins_under_a_second_address() {
     larder_test_support::long_running!();
     let port = free_port();
-    let ip = super::fresh_address();
+    let ip = fresh_address();
     let listen = format!("-l127.0.0.1:{port},{ip}:{port}");
     let server = Server::start_bare(&[
         &listen,
@@ -324,59 +296,41 @@ fn a_join_between_a_declared_list_and_a_single_server_deletes_nothing() {
 #[test]
 fn abandoning_beside_a_failed_node_leaves_no_migrated_item() {
     larder_test_support::long_running!();
-    let mut cluster = FileCluster::replicated();
-    cluster.stop_join(|join| join.signal(Signal::KILL));
-    let listed = [&cluster.servers[0], &cluster.servers[1]];
+    let mut cluster = start_replicated();
+    kill_join(&cluster);
+    let listed = listed(&cluster);
     let is_own = |key: &&String| name(owner(RULES, &listed, key)) == name(listed[0]);
-    let own: Vec<_> = cluster.keys.iter().filter(is_own).cloned().collect();
-    cluster.servers.remove(1);
-    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
-    assert_eq!(count(&cluster.servers[0], &own), own.len());
-    assert_eq!(count(&cluster.servers[1], &cluster.keys), 0);
+    let own: Vec<_> = KEYS.iter().filter(is_own).cloned().collect();
+    cluster[1].stop(Signal::KILL);
+    expect(&cluster[0], &["clean"], 0, "abandoning");
+    assert_eq!(count(&cluster[0], &own), own.len());
+    assert_eq!(count(&cluster[2], &KEYS), 0);
 }
 
 #[test]
 fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandoned() {
     larder_test_support::long_running!();
-    let mut cluster = FileCluster::replicated();
-    let failed = cluster.servers.remove(1);
-    let failed_name = name(&failed);
-    drop(failed);
-    let replace = ["replace", &failed_name, &node(&cluster.servers[1])];
-    cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
-    let returned = cluster.launch(Server::start_unready, 1, &[REPLICATED]);
-    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
-    let has_all = || count(&returned, &cluster.keys) == cluster.keys.len();
-    assert!(wait_until(has_all));
-}
-
-/// Stops a node of a replicated cluster, and starts it again with these options.
-fn restart(cluster: &mut FileCluster, index: usize, flags: &[&str]) {
-    let mut server = cluster.servers.remove(index);
-    server.signal(Signal::TERM);
-    assert!(server.await_exit().success());
-    let server = cluster.launch(Server::start_unready, index, flags);
-    cluster.servers.insert(index, server);
+    let mut cluster = start_replicated();
+    cluster[1].stop(Signal::KILL);
+    kill_replace_of_second(&cluster);
+    cluster[1].start_unready(&[REPLICATED]);
+    expect(&cluster[0], &["clean"], 0, "abandoning");
+    assert!(wait_until(|| count(&cluster[1], &KEYS) == KEYS.len()));
 }
 
 #[test]
 fn a_restart_loses_nothing_once_replication_has_resumed_after_a_killed_join() {
     larder_test_support::long_running!();
     for has_snapshot in [false, true] {
-        let mut cluster = FileCluster::replicated();
-        let snapshot = format!("--snapshot={}.items", cluster.file(1).display());
-        let flags = &[REPLICATED, &snapshot][..1 + usize::from(has_snapshot)];
-        let await_replicas = |cluster: &FileCluster, keys: &[String]| {
-            let has_all = |server| count(server, keys) == keys.len();
-            assert!(wait_until(|| cluster.servers[..2].iter().all(has_all)));
-        };
-        restart(&mut cluster, 1, flags);
-        await_replicas(&cluster, &cluster.keys);
-        cluster.stop_join(|join| join.signal(Signal::KILL));
-        await_replicas(&cluster, &cluster.keys);
-        restart(&mut cluster, 1, flags);
-        await_replicas(&cluster, &cluster.keys);
-        let listed = [&cluster.servers[0], &cluster.servers[1]];
+        let mut cluster = start_replicated();
+        let flags = &[REPLICATED, SNAPSHOT][..1 + usize::from(has_snapshot)];
+        cluster[1].restart(flags);
+        await_replicas(&cluster, &KEYS);
+        kill_join(&cluster);
+        await_replicas(&cluster, &KEYS);
+        cluster[1].restart(flags);
+        await_replicas(&cluster, &KEYS);
+        let listed = listed(&cluster);
         await_replicas(&cluster, &fill(RULES, &listed, "key:later", 50));
     }
 }
@@ -384,91 +338,75 @@ fn a_restart_loses_nothing_once_replication_has_resumed_after_a_killed_join() {
 #[test]
 fn a_restart_that_adds_a_rule_after_a_killed_join_keeps_the_replicated_items() {
     larder_test_support::long_running!();
-    let mut cluster = FileCluster::replicated();
-    let snapshot = format!("--snapshot={}.items", cluster.file(1).display());
-    let is_replicated = |cluster: &FileCluster| {
-        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
-        wait_until(|| cluster.servers[..2].iter().all(has_all))
-    };
-    restart(&mut cluster, 1, &[REPLICATED, &snapshot]);
-    assert!(is_replicated(&cluster));
-    cluster.stop_join(|join| join.signal(Signal::KILL));
-    assert!(is_replicated(&cluster));
+    let mut cluster = start_replicated();
+    cluster[1].restart(&[REPLICATED, SNAPSHOT]);
+    await_replicas(&cluster, &KEYS);
+    kill_join(&cluster);
+    await_replicas(&cluster, &KEYS);
 
-    let flags = [REPLICATED, &snapshot, "--copies=cart=gomemcache"];
-    restart(&mut cluster, 1, &flags);
-    assert!(is_replicated(&cluster));
-    let log = cluster.servers[1].log();
+    let flags = [REPLICATED, SNAPSHOT, "--copies=cart=gomemcache"];
+    cluster[1].restart(&flags);
+    await_replicas(&cluster, &KEYS);
+    let log = cluster[1].log();
     assert!(!log.contains("dropping the replicated items"), "{log}");
 }
 
 #[test]
 fn a_node_that_was_down_when_a_late_list_arrived_drops_its_replicated_items() {
     larder_test_support::long_running!();
-    let mut cluster = FileCluster::replicated();
-    let snapshot = format!("--snapshot={}.items", cluster.file(1).display());
-    let flags = [REPLICATED, &snapshot];
-    let is_replicated = |cluster: &FileCluster| {
-        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
-        wait_until(|| cluster.servers[..2].iter().all(has_all))
-    };
-    restart(&mut cluster, 1, &flags);
-    assert!(is_replicated(&cluster));
-    cluster.stop_join(|join| join.signal(Signal::KILL));
-    assert!(is_replicated(&cluster));
-    let mut stopped = cluster.servers.remove(1);
-    stopped.signal(Signal::TERM);
-    assert!(stopped.await_exit().success());
+    let mut cluster = start_replicated();
+    let flags = [REPLICATED, SNAPSHOT];
+    cluster[1].restart(&flags);
+    await_replicas(&cluster, &KEYS);
+    kill_join(&cluster);
+    await_replicas(&cluster, &KEYS);
+    cluster[1].stop(Signal::TERM);
 
-    std::fs::write(cluster.file(0), list(2, &cluster.ports)).expect("a file");
-    cluster.servers[0].signal(Signal::HUP);
-    assert!(wait_until(|| is_paused(&cluster.servers[0])));
-    let returned = cluster.launch(Server::start_unready, 1, &flags);
-    let has_dropped = || returned.log().contains("dropping the replicated items");
-    assert!(wait_until(has_dropped), "{}", returned.log());
-    assert_eq!(count(&returned, &cluster.keys), 0);
+    let late_list = cluster.file_text(2, &[0, 1, 2]);
+    cluster[0].write("nodes", &late_list);
+    cluster[0].signal(Signal::HUP);
+    assert!(wait_until(|| is_paused(&cluster[0])));
+    cluster[1].start_unready(&flags);
+    let returned = &cluster[1];
+    returned.await_log("dropping the replicated items");
+    assert_eq!(count(returned, &KEYS), 0);
 
     // What it stores afterwards is current, so its own pause must not drop that.
-    let nodes = [&cluster.servers[0], &returned, &cluster.servers[1]];
+    let nodes = cluster.servers();
     let is_own =
         |nodes: &[&Server], key: &str| owner(RULES, nodes, key).address() == returned.address();
     let stays = |key: &&String| is_own(&nodes[..2], key) && is_own(&nodes, key);
-    let key = cluster.keys.iter().find(stays).expect("a key");
+    let key = KEYS.iter().find(stays).expect("a key");
     let set = format!("set {key} 0 0 1\r\nx");
     assert!(wait_until(|| returned.connect().command(&set) == "STORED"));
-    std::fs::write(cluster.file(1), list(2, &cluster.ports)).expect("a file");
+    cluster[1].write("nodes", &late_list);
     returned.signal(Signal::HUP);
-    assert!(wait_until(|| is_paused(&returned)));
-    assert_eq!(count(&returned, &cluster.keys), 1);
+    assert!(wait_until(|| is_paused(returned)));
+    assert_eq!(count(returned, &KEYS), 1);
 }
 
 #[test]
 fn a_node_that_was_frozen_when_a_late_list_arrived_drops_the_keys_of_its_failover_during_its_pause()
 {
     larder_test_support::long_running!();
-    let cluster = FileCluster::replicated();
-    cluster.stop_join(|join| join.signal(Signal::KILL));
-    let [failover, frozen, new] = [0, 1, 2].map(|index| &cluster.servers[index]);
-    assert!(wait_until(
-        || count(failover, &cluster.keys) == cluster.keys.len()
-    ));
+    let cluster = start_replicated();
+    kill_join(&cluster);
+    let [failover, frozen, new] = [0, 1, 2].map(|index| &*cluster[index]);
+    assert!(wait_until(|| count(failover, &KEYS) == KEYS.len()));
     let stays = |key: &&String| {
         let owners = [&[failover, frozen][..], &[failover, frozen, new]];
         owners
             .iter()
             .all(|nodes| owner(RULES, nodes, key).address() == frozen.address())
     };
-    let own: Vec<String> = cluster.keys.iter().filter(stays).cloned().collect();
+    let own: Vec<String> = KEYS.iter().filter(stays).cloned().collect();
     let (deleted, unchanged) = own.split_at(own.len() / 2);
     frozen.pause();
     let mut client = failover.connect();
     for key in deleted {
         client.ask(format!("delete {key}\r\n"), "DELETED\r\n");
     }
-    for (index, server) in cluster.servers.iter().enumerate() {
-        std::fs::write(cluster.file(index), list(2, &cluster.ports)).expect("a file");
-        server.signal(Signal::HUP);
-    }
+    cluster.declare(&cluster.file_text(2, &[0, 1, 2]));
     assert!(wait_until(|| is_paused(failover)));
     frozen.signal(Signal::CONT);
     assert!(wait_until(|| count(frozen, deleted) == 0));
@@ -486,40 +424,32 @@ enum Restart {
 
 /// A failed node returns with its snapshot, after an interrupted command has begun to replace it.
 fn return_after_a_killed_replace(failover_restart: Restart) {
-    let directory = tempfile::tempdir().expect("a directory");
-    let path = |name| directory.path().join(name).display().to_string();
-    let memory_file = format!("--memory-file={}", path("memory"));
-    let snapshot = format!("--snapshot={}", path("items"));
-    let flags = [[REPLICATED, &memory_file], [REPLICATED, &snapshot]];
-    let mut cluster = FileCluster::replicated();
+    let memory_file = "--memory-file=FILES.memory";
+    let flags = [[REPLICATED, memory_file], [REPLICATED, SNAPSHOT]];
+    let mut cluster = start_replicated();
     for (index, flags) in flags.iter().enumerate() {
-        restart(&mut cluster, index, flags);
-        let has_all = |server| count(server, &cluster.keys) == cluster.keys.len();
-        assert!(wait_until(|| cluster.servers[..2].iter().all(has_all)));
+        cluster[index].restart(flags);
+        await_replicas(&cluster, &KEYS);
     }
-    let mut failed = cluster.servers.remove(1);
-    let failed_name = name(&failed);
-    let listed = [&cluster.servers[0], &failed];
-    let is_own = |key: &&String| name(owner(RULES, &listed, key)) == failed_name;
-    let own: Vec<String> = cluster.keys.iter().filter(is_own).cloned().collect();
-    failed.signal(Signal::TERM);
-    assert!(failed.await_exit().success());
+    let is_own = |key: &&String| name(owner(RULES, &listed(&cluster), key)) == name(&cluster[1]);
+    let own: Vec<String> = KEYS.iter().filter(is_own).cloned().collect();
+    cluster[1].stop(Signal::TERM);
 
-    let replace = ["replace", &failed_name, &node(&cluster.servers[1])];
-    cluster.stop_change(&replace, |replace| replace.signal(Signal::KILL));
+    kill_replace_of_second(&cluster);
     let [deleted, updated] = [&own[0], &own[1]];
-    let mut failover = cluster.servers[0].connect();
+    let mut failover = cluster[0].connect();
     failover.ask(format!("delete {deleted}\r\n"), "DELETED\r\n");
     failover.ask(format!("ms {updated} 3\r\nnew\r\n"), "HD\r\n");
     if failover_restart == Restart::AfterThePause {
-        assert!(wait_until(|| !is_paused(&cluster.servers[0])));
+        assert!(wait_until(|| !is_paused(&cluster[0])));
     }
     if failover_restart != Restart::Never {
-        restart(&mut cluster, 0, &flags[0]);
+        cluster[0].restart(&flags[0]);
     }
 
-    let returned = cluster.launch(Server::start_unready, 1, &flags[1]);
-    expect(&cluster.servers[0], &["clean"], 0, "abandoning");
+    cluster[1].start_unready(&flags[1]);
+    let returned = &cluster[1];
+    expect(&cluster[0], &["clean"], 0, "abandoning");
     let mut client = returned.connect();
     // A paused peer withholds its changes.
     let is_current = |server: &Server| {
@@ -528,16 +458,16 @@ fn return_after_a_killed_replace(failover_restart: Restart) {
         has(":copies current") && has(":copies_waiting 0")
     };
     assert!(wait_until(
-        || is_current(&cluster.servers[0]) && is_current(&returned)
+        || is_current(&cluster[0]) && is_current(returned)
     ));
     client.ask(format!("mg {deleted} v\r\n"), "EN\r\n");
-    let log = cluster.servers[0].log();
+    let log = cluster[0].log();
     if failover_restart == Restart::AtOnce && log.contains("stopped during a rebalance") {
         // A restart within the pause has cost the moving items.
         client.ask(format!("mg {updated} v\r\n"), "EN\r\n");
     } else {
         client.ask(format!("mg {updated} v\r\n"), "VA 3\r\nnew\r\n");
-        assert_eq!(count(&returned, &own), own.len() - 1);
+        assert_eq!(count(returned, &own), own.len() - 1);
     }
 }
 

@@ -8,14 +8,15 @@ use rustix::process::Signal;
 
 use super::application::Application;
 use super::rebalance::{
-    LastingServer, ListClient, RunningChange, await_items, cluster, connect, count, fill, filled,
+    LASTING, ListClient, RunningChange, await_items, cluster, connect, count, fill, filled,
     keys_on, name, node, owner,
 };
 use super::sampling::sampled_fails;
 use crate::support::cli::{larder_fails, larder_ok};
+use crate::support::host::STATE;
 use crate::support::packet::{Packet, Reply, opcode};
 use crate::support::process::wait_until;
-use crate::support::{Server, path_text, text_file};
+use crate::support::{Cluster, Host, Server};
 
 /// For clusters without requests, whose clients need no time to follow the list.
 const QUICK: [&str; 4] = ["--placement", "ketama", "--refresh", "0.1"];
@@ -67,41 +68,38 @@ fn sessions_locks_and_counters_are_the_same_for_clients_with_the_old_and_the_new
 
 #[test]
 fn a_node_that_finds_itself_removed_at_startup_drops_its_items() {
-    let lasting = LastingServer::new();
+    let mut host = Host::new(&LASTING);
+    host.add_flags(&["--cluster-file=FILES.nodes"]);
     let other = Server::start_node(&[]);
-    let file = text_file(&format!(
-        "127.0.0.1|127.0.0.1|{}\n{}\n",
-        lasting.port,
-        node(&other)
-    ));
-    let flag = format!("--cluster-file={}", path_text(file.path()));
-    let mut server = lasting.start(&[&flag]);
-    let keys = fill(Rules::Ketama, &[&server], "key", 100);
-    LastingServer::stop(&mut server);
-    server = lasting.start(&[&flag]);
-    assert_eq!(count(&server, &keys), keys.len(), "{}", server.log());
+    host.write("nodes", format!("{}\n{}\n", host.entry(), node(&other)));
+    host.start(&[]);
+    let keys = fill(Rules::Ketama, &[&host], "key", 100);
+    host.stop(Signal::USR1);
+    host.start(&[]);
+    assert_eq!(count(&host, &keys), keys.len(), "{}", host.log());
 
-    LastingServer::stop(&mut server);
-    std::fs::write(&file, node(&other)).expect("a file");
-    server = lasting.start(&[&flag]);
-    assert_eq!(count(&server, &keys), 0, "{}", server.log());
+    host.stop(Signal::USR1);
+    host.write("nodes", node(&other));
+    host.start(&[]);
+    assert_eq!(count(&host, &keys), 0, "{}", host.log());
 }
 
 #[test]
 fn a_node_that_has_missed_its_removal_joins_again_without_its_items() {
     larder_test_support::long_running!();
-    let lasting = LastingServer::new();
-    let mut servers = [Server::start_node(&[]), lasting.start(&[])];
-    connect(&servers);
-    let keys = fill(Rules::Ketama, &servers.each_ref(), "key", 100);
-    let (first, last) = (name(&servers[0]), name(&servers[1]));
-    LastingServer::stop(&mut servers[1]);
+    let mut cluster = Cluster::new(2, &["-U0", STATE]);
+    cluster[1] = Host::new(&LASTING);
+    let mut cluster = cluster.start();
+    cluster.join(&[1]);
+    let keys = fill(Rules::Ketama, &cluster.servers(), "key", 100);
+    let (first, last) = (name(&cluster[0]), name(&cluster[1]));
+    cluster[1].stop(Signal::USR1);
     larder_ok(&first, &[&["cluster", "leave", &last], &QUICK[..]].concat());
-    ListClient::new(&[&servers[0]]).set_all(&keys, "new");
+    ListClient::new(&[&cluster[0]]).set_all(&keys, "new");
 
-    servers[1] = lasting.start(&[]);
-    connect(&servers);
-    assert_eq!(count(&servers[1], &keys), 0);
+    cluster[1].start(&[]);
+    cluster.join(&[1]);
+    assert_eq!(count(&cluster[1], &keys), 0);
 }
 
 #[test]

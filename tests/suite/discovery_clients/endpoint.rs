@@ -9,13 +9,13 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use super::{Application, GUIDE_ENDPOINT, KEY_COUNT, Library, Member, guide_blocks};
-use crate::cluster::fresh_address;
+use super::{Application, GUIDE_ENDPOINT, KEY_COUNT, Library, guide_blocks, leave};
 use crate::support::cli::larder_ok;
+use crate::support::host::STATE;
 use crate::support::process::{Running, wait_until};
-use crate::support::server::{NODE_STATE, free_port};
+use crate::support::server::free_port;
 use crate::support::third_party::{in_path, needs, root};
-use crate::support::{Client, Server, path_text};
+use crate::support::{Client, Cluster, path_text};
 
 /// `systemctl` starts HAProxy in place of the shell, after it has made the edits that the guide asks for.
 const HARNESS: &str = r#"
@@ -41,22 +41,22 @@ struct Endpoint {
 }
 
 impl Endpoint {
-    fn start(nodes: [&Member; 3]) -> Self {
+    fn start(cluster: &Cluster, indices: [usize; 3]) -> Self {
         let mut endpoint = Self {
             haproxy: None,
             directory: tempfile::tempdir().expect("a directory"),
             address: (Ipv4Addr::LOCALHOST, free_port()).into(),
         };
-        endpoint.restart(nodes);
+        endpoint.restart(cluster, indices);
         endpoint
     }
 
     /// Runs the commands of the guide, with these nodes in the `setenv` lines.
-    fn restart(&mut self, nodes: [&Member; 3]) {
+    fn restart(&mut self, cluster: &Cluster, indices: [usize; 3]) {
         self.haproxy = None;
         let mut edits = format!("s/{GUIDE_ENDPOINT}/{}/", self.address);
-        for (number, node) in (1..).zip(nodes) {
-            edits += &format!(";s/ 10.0.0.{number}:11211$/ {}/", node.address);
+        for (number, index) in (1..).zip(indices) {
+            edits += &format!(";s/ 10.0.0.{number}:11211$/ {}/", cluster[index].address());
         }
         let directory = path_text(self.directory.path());
         let commands = guide_blocks("Auto discovery", "console").replace("# ", "");
@@ -105,44 +105,31 @@ impl Endpoint {
     }
 }
 
-/// A node that has joined no cluster. Its name is its address, because some clients resolve it.
-fn start_node() -> Member {
-    let address = SocketAddr::from((fresh_address(), free_port()));
-    let (listen, port) = (address.ip().to_string(), address.port().to_string());
-    let flags = ["-l", &listen, "-p", &port, "-m8", "-t1", NODE_STATE];
-    Member {
-        server: Server::start_bare(&flags),
-        address,
-    }
+/// Nodes that have joined no cluster. Their names are their addresses, because some clients resolve them.
+fn start_nodes(count: usize) -> Cluster {
+    let cluster = Cluster::new(count, &["-m8", "-t1", STATE]);
+    cluster.with_own_addresses().start()
 }
 
-fn start_cluster() -> [Member; 3] {
-    let nodes = [(); 3].map(|()| start_node());
-    for node in &nodes[1..] {
-        let entry = format!("{0}|{0}|{1}", node.address.ip(), node.address.port());
-        let words = ["cluster", "join", &entry, "--no-move"];
-        larder_ok(&nodes[0].address.to_string(), &words);
-    }
-    nodes
-}
-
-fn kill(node: &mut Member) {
-    node.server.signal(Signal::KILL);
-    node.server.await_exit();
+fn start_cluster() -> Cluster {
+    let cluster = start_nodes(3);
+    cluster.join(&[1]);
+    cluster.join(&[2]);
+    cluster
 }
 
 #[test]
 fn all_clients_get_one_list_before_the_first_join() {
     needs!("haproxy");
-    let nodes = [(); 3].map(|()| start_node());
-    let endpoint = Endpoint::start(nodes.each_ref());
+    let cluster = start_nodes(3);
+    let endpoint = Endpoint::start(&cluster, [0, 1, 2]);
     let is_checked = wait_until(|| endpoint.log().matches(" is DOWN").count() >= 3);
     assert!(is_checked, "{}", endpoint.log());
     for _ in 0..3 {
         let mut client = Client::tcp(endpoint.address);
         client.command("config get cluster");
         let _version = client.line();
-        let (list, port) = (client.line(), nodes[0].address.port());
+        let (list, port) = (client.line(), cluster[0].port);
         assert!(list.trim().ends_with(&format!("|{port}")), "{list}");
     }
 }
@@ -150,11 +137,11 @@ fn all_clients_get_one_list_before_the_first_join() {
 #[test]
 fn django_serves_the_keys_of_the_other_nodes_when_the_first_is_killed_and_removed() {
     needs!("haproxy", "Python clients");
-    let [mut one, two, three] = start_cluster();
-    let endpoint = Endpoint::start([&one, &two, &three]);
+    let mut cluster = start_cluster();
+    let endpoint = Endpoint::start(&cluster, [0, 1, 2]);
     let mut running = Application::start(Library::Django, endpoint.address);
     running.stores();
-    let mut first = Client::tcp(one.address);
+    let mut first = cluster[0].connect();
     let is_elsewhere = |number: &usize| first.command(&format!("mg :1:key:{number}")) == "EN";
     let surviving = (0..KEY_COUNT).filter(is_elsewhere).count();
     assert!((KEY_COUNT / 2..KEY_COUNT).contains(&surviving));
@@ -164,10 +151,10 @@ fn django_serves_the_keys_of_the_other_nodes_when_the_first_is_killed_and_remove
         assert_eq!(started.command("find", KEY_COUNT), surviving.to_string());
     };
 
-    kill(&mut one);
+    cluster[0].stop(Signal::KILL);
     assert_serves_surviving_keys(&mut running);
 
-    let name = one.address.ip().to_string();
+    let name = cluster[0].ip.to_string();
     let leave = [
         "cluster",
         "leave",
@@ -175,25 +162,25 @@ fn django_serves_the_keys_of_the_other_nodes_when_the_first_is_killed_and_remove
         "--placement=pymemcache",
         "--refresh=1",
     ];
-    larder_ok(&two.address.to_string(), &leave);
-    running.assert_nodes(&[&two, &three]);
+    larder_ok(&cluster[1].address().to_string(), &leave);
+    running.assert_nodes(&cluster, &[1, 2]);
     assert_serves_surviving_keys(&mut running);
     running.stores();
 }
 
 /// Kills the first node, and removes it as the guide says. The restart closes the connections that clients keep.
 fn run_with_a_failed_node(library: Library) {
-    let [mut one, two, three] = start_cluster();
-    let mut endpoint = Endpoint::start([&one, &two, &three]);
+    let mut cluster = start_cluster();
+    let mut endpoint = Endpoint::start(&cluster, [0, 1, 2]);
     let mut running = Application::start(library, endpoint.address);
-    running.assert_nodes(&[&one, &two, &three]);
+    running.assert_nodes(&cluster, &[0, 1, 2]);
 
-    kill(&mut one);
-    Application::start(library, endpoint.address).assert_nodes(&[&one, &two, &three]);
+    cluster[0].stop(Signal::KILL);
+    Application::start(library, endpoint.address).assert_nodes(&cluster, &[0, 1, 2]);
 
-    endpoint.restart([&two, &two, &three]);
-    one.leave(&[&two, &three]);
-    running.assert_nodes(&[&two, &three]);
+    endpoint.restart(&cluster, [1, 1, 2]);
+    leave(&cluster, 0, &[1, 2]);
+    running.assert_nodes(&cluster, &[1, 2]);
     if library.stores() {
         running.stores();
     }
@@ -226,26 +213,26 @@ fn dalli_follows_the_list_without_the_first_node() {
 #[test]
 fn a_hung_node_loses_its_connections_and_gets_no_new_ones() {
     needs!("haproxy");
-    let [one, two, three] = start_cluster();
-    let mut endpoint = Endpoint::start([&one, &two, &three]);
-    one.server.pause();
+    let cluster = start_cluster();
+    let mut endpoint = Endpoint::start(&cluster, [0, 1, 2]);
+    cluster[0].pause();
     endpoint.await_first_node_down();
     endpoint.assert_node_count(3);
 
-    one.server.signal(Signal::CONT);
-    endpoint.restart([&one, &one, &one]);
+    cluster[0].signal(Signal::CONT);
+    endpoint.restart(&cluster, [0, 0, 0]);
     let mut kept = Client::tcp(endpoint.address);
     kept.sync();
-    one.server.pause();
+    cluster[0].pause();
     kept.expect_close();
 }
 
 #[test]
 fn a_host_that_has_not_joined_gives_no_client_its_own_list() {
     needs!("haproxy");
-    let [_one, two, three] = start_cluster();
-    let new_host = start_node();
-    let endpoint = Endpoint::start([&new_host, &two, &three]);
+    let mut cluster = start_cluster();
+    cluster.hosts.append(&mut start_nodes(1).hosts);
+    let endpoint = Endpoint::start(&cluster, [3, 1, 2]);
     endpoint.await_first_node_down();
     endpoint.assert_node_count(3);
 }
@@ -253,8 +240,8 @@ fn a_host_that_has_not_joined_gives_no_client_its_own_list() {
 #[test]
 fn a_cluster_of_one_node_is_served_although_it_fails_the_check() {
     needs!("haproxy");
-    let node = start_node();
-    let endpoint = Endpoint::start([&node, &node, &node]);
+    let cluster = start_nodes(1);
+    let endpoint = Endpoint::start(&cluster, [0, 0, 0]);
     let is_unchecked = wait_until(|| endpoint.log().contains("Running on backup"));
     assert!(is_unchecked, "{}", endpoint.log());
     endpoint.assert_node_count(1);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::{FixedPortManager, at, stop};
+use super::{FixedPortManager, at};
 use crate::support::packet::{Packet, Reply, opcode};
 use crate::support::process::{
     Running, TIMEOUT_VARIABLE, reserve_descriptors, test_timeout, test_timeout_s, wait_until,
@@ -94,7 +94,7 @@ fn idle_connections_pass_from_process_to_process() {
     unused.sync();
     // A kept connection ends as any other does.
     let mut last = idle(server.address());
-    stop(server);
+    server.shut_down();
     let _server = manager.start(&flags("1"));
     last.write_all(b"quit\r\n").expect("a peer");
     assert_eq!(last.read(&mut [0]).expect("no reset"), 0);
@@ -136,7 +136,7 @@ fn the_pools_of_real_clients_do_not_notice_a_restart() {
             }
         };
         begin_at(0);
-        stop(server);
+        server.shut_down();
         begin_at(1);
         server = manager.start(KEEP);
         begin_at(2);
@@ -181,17 +181,17 @@ fn connections_with_state_of_their_own_are_closed() {
     let mut manager = FixedPortManager::new();
     let server = manager.start(&flags);
     let mut anonymous = idle_after(server.address(), "get k\r\n", "END\r\n");
-    stop(server);
+    server.shut_down();
     let server = manager.start(&flags);
     ask(&mut anonymous, "get k\r\n", "END\r\n");
-    stop(server);
+    server.shut_down();
 
     let users = text_file("name:secret\n");
     let server = manager.start(&["--keep-memory", "-Y", path_text(users.path())]);
     expect_close(anonymous);
     let login = "set auth 0 0 11\r\nname secret\r\n";
     let logged_in = idle_after(server.address(), login, "STORED\r\n");
-    stop(server);
+    server.shut_down();
     expect_close(logged_in);
 
     let server = manager.start(&[&flags[..3], &["--tls=preferred", "-o", &words]].concat());
@@ -203,7 +203,7 @@ fn connections_with_state_of_their_own_are_closed() {
     let partial = idle_after(address, "mn\r\nset k 0 0 20\r\n", "MN\r\n");
     let loading = idle_after(address, "bulk_load 0\r\n", "OK\r\n");
     let mut plain = idle(address);
-    stop(server);
+    server.shut_down();
     expect_close(secured);
     expect_close(partial);
     expect_close(loading);
@@ -221,11 +221,11 @@ fn a_connection_that_the_new_settings_do_not_admit_is_closed() {
     for flags in [&["--keep-memory", "-Z", "-o", &words][..], &[]] {
         let server = manager.start(KEEP);
         let client = idle(server.address());
-        stop(server);
+        server.shut_down();
         let server = manager.start(flags);
         expect_close(client);
         assert!(!manager.listeners().contains(&PARCEL.to_owned()));
-        stop(server);
+        server.shut_down();
     }
 
     let path = manager.supervisor.path("socket");
@@ -233,11 +233,11 @@ fn a_connection_that_the_new_settings_do_not_admit_is_closed() {
     let mut remote = idle(server.address());
     let mut local = Client::unix(Path::new(&path));
     local.sync();
-    stop(server);
+    server.shut_down();
     let server = manager.start(&["--keep-memory", "-l", &path, "-a", "700"]);
     local.expect_close();
     ask(&mut remote, "mn\r\n", "MN\r\n");
-    stop(server);
+    server.shut_down();
     let elsewhere = ["--keep-memory", "-l", "127.0.0.1", "-p", "-1"];
     let _server = manager.supervisor.start(&elsewhere, Vec::new());
     expect_close(remote);
@@ -254,12 +254,12 @@ fn many_connections_pass_as_far_as_the_connection_limit_allows() {
     let mut manager = FixedPortManager::new();
     let server = manager.start(&["--keep-memory", "-c", "12100"]);
     let mut pool: Vec<_> = (0..COUNT).map(|_| idle(server.address())).collect();
-    stop(server);
+    server.shut_down();
     let server = manager.start(&["--keep-memory", "-c", "12100"]);
     for client in &mut pool {
         ask(client, "mn\r\n", "MN\r\n");
     }
-    stop(server);
+    server.shut_down();
     let _server = manager.start(&["--keep-memory", "-c", "300"]);
     pool.retain_mut(|it| it.write_all(b"mn\r\n").is_ok() && it.read_exact(&mut [0]).is_ok());
     assert_eq!(pool.len(), 300);
@@ -273,7 +273,7 @@ fn connections_wait_out_a_failed_start_and_are_closed_by_a_stop() {
     let server = manager.start(&flags);
     let address = server.address();
     let mut client = idle_after(address, "set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server);
+    server.shut_down();
     let place = at(address);
     let mut failing: Vec<&str> = place.iter().map(String::as_str).collect();
     failing.extend(["--keep-listeners", "-e", "FOLDER/missing/memory"]);
@@ -281,7 +281,7 @@ fn connections_wait_out_a_failed_start_and_are_closed_by_a_stop() {
     assert_eq!(failed.await_exit().code(), Some(1), "{}", failed.log());
     let server = manager.start(&flags);
     ask(&mut client, "get k\r\n", "END\r\n");
-    stop(server);
+    server.shut_down();
     drop(manager);
     expect_close(client);
 }
@@ -297,7 +297,7 @@ fn connections_of_an_activated_socket_pass() {
     };
     let server = start();
     let mut client = idle(server.address());
-    stop(server);
+    server.shut_down();
     let _server = start();
     ask(&mut client, "mn\r\n", "MN\r\n");
 }
@@ -308,7 +308,7 @@ fn a_node_that_replicates_keeps_no_connection() {
     let mut manager = FixedPortManager::new();
     let server = manager.start(&["--keep-memory", "--copies=a=dalli", "--cluster-state=state"]);
     let client = idle(server.address());
-    stop(server);
+    server.shut_down();
     expect_close(client);
 }
 
@@ -321,7 +321,7 @@ fn requests_of_a_restart_are_executed_in_the_order_of_their_arrival() {
     server.connect().ask("set k 0 0 1\r\n-\r\n", "STORED\r\n");
     let mut pool: Vec<_> = (0..COUNT).map(|_| idle(server.address())).collect();
     let address = server.address();
-    stop(server);
+    server.shut_down();
     for number in 0..COUNT {
         // Each client gives up on its request, and some use a new connection.
         let mut client = match number % 3 {
@@ -349,7 +349,7 @@ fn a_quiet_set_does_not_undo_a_later_change_on_another_connection() {
         ("flush_all noreply\r\n", ""),
     ] {
         let [mut early, mut late] = [(); 2].map(|()| idle(server.address()));
-        stop(server);
+        server.shut_down();
         // Its own earlier write is no reason to drop a connection's second one.
         let requests = "set k 0 0 3 noreply\r\nold\r\nset other 0 0 1 noreply\r\n1\r\n\
                         set other 0 0 1 noreply\r\n2\r\n";
@@ -375,7 +375,7 @@ fn quiet_conditional_writes_undo_nothing_and_increments_add_up() {
         server.connect().ask(set, "STORED\r\n");
     }
     let [mut early, mut late] = [(); 2].map(|()| idle(server.address()));
-    stop(server);
+    server.shut_down();
     let requests = "add add 0 0 1 noreply\r\n2\r\nreplace replace 0 0 1 noreply\r\n2\r\n\
                     append append 0 0 1 noreply\r\n2\r\nincr incr 5 noreply\r\n\
                     add lock 0 0 1 noreply\r\n2\r\nincr sum 2 noreply\r\n";
@@ -397,7 +397,7 @@ fn a_shutdown_that_saves_items_resets_no_connection() {
     for flags in [["-e", "FOLDER/memory"], ["--snapshot", "FOLDER/snapshot"]] {
         let server = Server::start(&flags);
         let client = idle(server.address());
-        stop(server);
+        server.shut_down();
         expect_close(client);
     }
 }
@@ -413,7 +413,7 @@ fn a_shutdown_does_not_discard_a_reply_that_its_client_has_yet_to_read() {
         let set = format!("set k 0 0 500000\r\n{value}\r\n");
         server.connect().ask(set, "STORED\r\n");
         let mut reader = idle_after(server.address(), "mg k v\r\n", "VA 500000\r\n");
-        stop(server);
+        server.shut_down();
         drop(manager);
         ask(&mut reader, "", &value);
     }
@@ -436,7 +436,7 @@ fn a_dump_fails_if_its_connection_outlasts_the_items() {
         lines.iter().any(|line| line.ends_with(":last_command mn"))
     };
     assert!(wait_until(|| requests(&mut client)));
-    stop(server);
+    server.shut_down();
     let _server = manager.start(&["--keep-listeners"]);
     let mut output = dump.stdout.take().expect("a pipe");
     std::io::copy(&mut output, &mut std::io::sink()).expect("an archive");

@@ -8,79 +8,51 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::{Setup, stop};
+use super::Setup;
 use crate::flash::faults::may_trace;
 use crate::support::process::{is_root, test_timeout, wait_until};
 use crate::support::server::{free_port, larderd, run};
 use crate::support::third_party::{self, needs, python};
 use crate::support::tier::skip;
-use crate::support::{Authority, Client, Server, path_text};
+use crate::support::{Authority, Client, Host, Server, path_text};
 
 const LATE: &str = "--listen-after-load";
 const INTERRUPTED: &str = "SERVER_ERROR write interrupted by a restart, try again\r\n";
 
-/// A node with a snapshot of one item, and an address that it keeps across restarts.
-struct Node {
-    setup: Setup,
-    address: SocketAddr,
-    listen: String,
+/// A stopped host with a snapshot of one item. `None` if its load cannot be paused here.
+fn saved_host() -> Option<Host> {
+    if !may_trace() {
+        return None;
+    }
+    let mut host = Host::new(&[
+        "-v",
+        "-A",
+        "--snapshot=FILES.snapshot",
+        "--snapshot-once=1h",
+        "-t4",
+    ]);
+    host.start(&[]);
+    let mut client = host.connect();
+    client.ask("ms saved 1\r\nv\r\n", "HD\r\n");
+    // The server closes the connection first, which leaves its port in TIME_WAIT.
+    host.stop(Signal::TERM);
+    Some(host)
 }
 
-impl Node {
-    /// `None` if the load cannot be paused here.
-    fn new() -> Option<Self> {
-        if !may_trace() {
-            return None;
-        }
-        let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-        let node = Self {
-            setup: Setup::new(),
-            address,
-            listen: format!("--listen={address}"),
-        };
-        let server = Server::start_bare(&node.flags(&[]));
-        let mut client = node.connect();
-        client.ask("ms saved 1\r\nv\r\n", "HD\r\n");
-        // The server closes the connection first, which leaves its port in TIME_WAIT.
-        stop(server, Signal::TERM);
-        Some(node)
-    }
+/// Starts the server, and pauses it as it begins to read its snapshot. `Signal::CONT` resumes it.
+fn begin_load(host: &mut Host, flags: &[&str]) {
+    let mut strace = Command::new("strace");
+    strace.args(["-D", "-qq", "-e", "trace=fadvise64"]);
+    strace.args(["-e", "inject=fadvise64:signal=STOP:when=1"]);
+    strace.arg(larderd());
+    host.start_by(flags, |flags, _| Server::spawn_through(strace, flags));
+    host.await_log("stopped by SIGSTOP");
+}
 
-    fn flags<'f>(&'f self, flags: &[&'f str]) -> Vec<&'f str> {
-        let own = [&self.listen, "--snapshot-once=1h", "-t4"];
-        self.setup.flags(&[&own, flags].concat())
-    }
-
-    /// Starts the node, and pauses it as it begins to read its snapshot. `Signal::CONT` resumes it.
-    fn begin_load(&self, flags: &[&str]) -> Server {
-        let mut strace = Command::new("strace");
-        strace.args([
-            "-D",
-            "-qq",
-            "-e",
-            "trace=fadvise64",
-            "-e",
-            "inject=fadvise64:signal=STOP:when=1",
-        ]);
-        strace.arg(larderd());
-        let server = Server::spawn_through(strace, &self.flags(flags));
-        assert!(
-            wait_until(|| server.log().contains("stopped by SIGSTOP")),
-            "{}",
-            server.log()
-        );
-        server
-    }
-
-    fn connect(&self) -> Client {
-        Client::tcp(self.address)
-    }
-
-    fn send(&self, request: impl AsRef<[u8]>) -> Client {
-        let mut client = self.connect();
-        client.send(request);
-        client
-    }
+fn send(address: SocketAddr, request: impl AsRef<[u8]>) -> Client {
+    let mut client = Client::tcp(address);
+    client.send(request);
+    client
 }
 
 fn resume_until_listening(server: &Server) {
@@ -104,14 +76,14 @@ fn late_write(key: &str) -> String {
 #[test]
 fn an_abandoned_write_does_not_undo_a_later_delete() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&["-l", "FOLDER/socket"]);
-    let mut pooled = node.send("mn\r\n");
-    drop(node.send(late_write("tcp")));
-    Client::unix(&server.socket()).send(late_write("unix"));
-    let mut retry = node.send("md tcp\r\nmd unix\r\n");
-    let _leaked = node.send(late_write("open"));
-    resume(&server);
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &["-l", "FOLDER/socket"]);
+    let mut pooled = send(host.address(), "mn\r\n");
+    drop(send(host.address(), late_write("tcp")));
+    Client::unix(&host.socket()).send(late_write("unix"));
+    let mut retry = send(host.address(), "md tcp\r\nmd unix\r\n");
+    let _leaked = send(host.address(), late_write("open"));
+    resume(&host);
 
     pooled.expect("MN\r\n");
     pooled.ask("md open\r\n", "HD\r\n");
@@ -122,35 +94,35 @@ fn an_abandoned_write_does_not_undo_a_later_delete() {
 #[test]
 fn more_abandoned_connections_than_the_limit_are_executed_in_order() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&["-c", "40"]);
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &["-c", "40"]);
     let mut expected = "v".to_owned();
     for number in 100..220 {
-        drop(node.send(format!("append saved 0 0 3\r\n{number}\r\n")));
+        drop(send(
+            host.address(),
+            format!("append saved 0 0 3\r\n{number}\r\n"),
+        ));
         expected += &number.to_string();
     }
-    let mut last = node.send("mg saved v\r\n");
-    resume(&server);
+    let mut last = send(host.address(), "mg saved v\r\n");
+    resume(&host);
     last.expect(format!("VA 361\r\n{expected}\r\n"));
 }
 
 #[test]
 fn unfinished_clients_do_not_block_the_queue_and_continue_later() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
+    let Some(mut host) = saved_host() else { return };
     let authority = Authority::new();
-    let tls_address = format!("127.0.0.1:{}", free_port());
-    let node = Node {
-        listen: format!("--listen=notls:{},{tls_address}", node.address),
-        ..node
-    };
-    let server = node.begin_load(&["-Z", "-o", &authority.words()]);
-    let _handshake = TcpStream::connect(&tls_address).expect("an open port");
-    let mut silent = node.connect();
-    let mut within_line = node.send("mg sav");
-    let mut within_value = node.send("ms large 100000\r\nv");
-    let mut complete = node.send("mg saved\r\n");
-    resume(&server);
+    let plain = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let listen = format!("--listen=notls:{plain}");
+    begin_load(&mut host, &[&listen, "-Z", "-o", &authority.words()]);
+    let _handshake = TcpStream::connect(host.address()).expect("an open port");
+    let mut silent = Client::tcp(plain);
+    let mut within_line = send(plain, "mg sav");
+    let mut within_value = send(plain, "ms large 100000\r\nv");
+    let mut complete = send(plain, "mg saved\r\n");
+    resume(&host);
 
     complete.expect("HD\r\n");
     silent.ask("mn\r\n", "MN\r\n");
@@ -167,16 +139,16 @@ fn unfinished_clients_do_not_block_the_queue_and_continue_later() {
 #[test]
 fn an_abandoned_write_does_not_undo_a_delete_over_an_older_connection() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&["-c", "40", "-l", "FOLDER/socket"]);
-    let mut pooled = node.connect();
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &["-c", "40", "-l", "FOLDER/socket"]);
+    let mut pooled = host.connect();
     // The abandoned connections exceed the limit.
     for _ in 0..100 {
-        drop(node.send("ms tcp 3\r\nold\r\n"));
+        drop(send(host.address(), "ms tcp 3\r\nold\r\n"));
     }
-    Client::unix(&server.socket()).send("ms unix 3\r\nold\r\n");
+    Client::unix(&host.socket()).send("ms unix 3\r\nold\r\n");
     pooled.send("md tcp\r\nmd unix\r\n");
-    resume(&server);
+    resume(&host);
     pooled.expect("HD\r\nHD\r\n");
     pooled.ask("mg tcp\r\nmg unix\r\n", "EN\r\nEN\r\n");
 }
@@ -184,9 +156,9 @@ fn an_abandoned_write_does_not_undo_a_delete_over_an_older_connection() {
 #[test]
 fn writes_that_had_not_arrived_whole_do_not_undo_a_delete() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&[]);
-    let mut pooled = node.connect();
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &[]);
+    let mut pooled = host.connect();
     let large = "v".repeat(50_000);
     // A quiet binary set, with flags and expiry.
     let packet = [
@@ -217,10 +189,10 @@ fn writes_that_had_not_arrived_whole_do_not_undo_a_delete() {
     ];
     let clients = inputs
         .each_ref()
-        .map(|(input, cut)| node.send(&input[..*cut]));
+        .map(|(input, cut)| send(host.address(), &input[..*cut]));
     let keys = ["text", "binary", "line", "behind", "before", "cut"];
     pooled.send(keys.map(|key| format!("md {key}\r\n")).concat());
-    resume(&server);
+    resume(&host);
     pooled.expect("NF\r\nNF\r\nNF\r\nNF\r\nHD\r\nNF\r\n");
 
     for (mut client, (input, cut)) in clients.into_iter().zip(&inputs) {
@@ -236,10 +208,10 @@ fn writes_that_had_not_arrived_whole_do_not_undo_a_delete() {
 #[test]
 fn a_busy_client_whose_socket_was_full_can_soon_write_again() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&[]);
-    let mut busy = node.send(late_write("whole"));
-    resume(&server);
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &[]);
+    let mut busy = send(host.address(), late_write("whole"));
+    resume(&host);
     busy.ask("mg whole\r\n", "HD\r\n");
     assert!(wait_until(|| busy.command("ms new 1\r\nv") == "HD"));
 }
@@ -247,12 +219,15 @@ fn a_busy_client_whose_socket_was_full_can_soon_write_again() {
 #[test]
 fn a_client_that_has_waited_with_a_large_request_can_write_at_once() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&[]);
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &[]);
     let keys: String = (0..1000).map(|number| format!(" {number:040}")).collect();
-    let mut reader = node.send(format!("get{keys}\r\n"));
-    let mut writer = node.send(format!("ms large 40000\r\n{}\r\n", "v".repeat(40_000)));
-    resume(&server);
+    let mut reader = send(host.address(), format!("get{keys}\r\n"));
+    let mut writer = send(
+        host.address(),
+        format!("ms large 40000\r\n{}\r\n", "v".repeat(40_000)),
+    );
+    resume(&host);
     for (client, reply) in [(&mut reader, "END\r\n"), (&mut writer, "HD\r\n")] {
         client.expect(reply);
         client.ask("ms saved 1\r\nw\r\n", "HD\r\n");
@@ -262,10 +237,10 @@ fn a_client_that_has_waited_with_a_large_request_can_write_at_once() {
 #[test]
 fn a_stream_of_writes_that_never_pauses_between_requests_is_soon_stored_again() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&[]);
-    let mut stream = node.send(late_write("whole") + "ms next 2\r\nv");
-    resume(&server);
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &[]);
+    let mut stream = send(host.address(), late_write("whole") + "ms next 2\r\nv");
+    resume(&host);
     assert!(wait_until(|| {
         stream.send("v\r\nms next 2\r\nv");
         stream.line() == "HD"
@@ -275,12 +250,12 @@ fn a_stream_of_writes_that_never_pauses_between_requests_is_soon_stored_again() 
 #[test]
 fn an_abandoned_write_does_not_undo_a_delete_of_a_client_with_much_input() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let server = node.begin_load(&[]);
-    let mut pooled = node.connect();
-    drop(node.send("ms session 3\r\nold\r\n"));
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &[]);
+    let mut pooled = host.connect();
+    drop(send(host.address(), "ms session 3\r\nold\r\n"));
     pooled.send("md session\r\n".to_owned() + &late_write("other"));
-    resume(&server);
+    resume(&host);
     pooled.expect("HD\r\n");
     pooled.ask("mg session\r\n", "EN\r\n");
 }
@@ -294,52 +269,52 @@ fn a_large_write_right_after_the_start_is_stored() {
         client.send("ms large 100000\r\nv");
         server.connect().sync();
         client.ask("v".repeat(99_999) + "\r\n", "HD\r\n");
-        stop(server, Signal::TERM);
+        server.shut_down();
     }
 }
 
 #[test]
 fn with_the_switch_connections_are_refused_and_datagrams_discarded() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let port = node.address.port().to_string();
-    let server = node.begin_load(&[LATE, "-l", "FOLDER/socket", "-U", &port]);
-    assert!(TcpStream::connect(node.address).is_err());
-    assert!(UnixStream::connect(server.socket()).is_err());
+    let Some(mut host) = saved_host() else { return };
+    let port = host.port.to_string();
+    begin_load(&mut host, &[LATE, "-l", "FOLDER/socket", "-U", &port]);
+    assert!(TcpStream::connect(host.address()).is_err());
+    assert!(UnixStream::connect(host.socket()).is_err());
     let udp = UdpSocket::bind("127.0.0.1:0").expect("a socket");
     udp.set_read_timeout(Some(test_timeout()))
         .expect("a timeout");
     let send = |request: &str| {
         let datagram = format!("\0\x01\0\0\0\x01\0\0{request}\r\n");
-        udp.send_to(datagram.as_bytes(), node.address)
+        udp.send_to(datagram.as_bytes(), host.address())
             .expect("a datagram");
     };
     send("delete saved");
 
-    let second = run(&["-uroot", "-s", path_text(&server.socket())], &[]);
+    let second = run(&["-uroot", "-s", path_text(&host.socket())], &[]);
     assert_eq!(second.code, Some(69), "{}", second.stderr);
 
-    resume_until_listening(&server);
+    resume_until_listening(&host);
     send("get saved");
     let mut reply = [0; 100];
     udp.recv(&mut reply).expect("a reply");
     assert!(reply[8..].starts_with(b"VALUE saved"));
-    node.connect().ask("mg saved\r\n", "HD\r\n");
-    Client::unix(&server.socket()).ask("mg saved\r\n", "HD\r\n");
+    host.connect().ask("mg saved\r\n", "HD\r\n");
+    Client::unix(&host.socket()).ask("mg saved\r\n", "HD\r\n");
 }
 
 #[test]
 fn a_rival_that_takes_the_port_during_the_load_leaves_the_snapshot_usable() {
     needs!("strace");
-    let Some(node) = Node::new() else { return };
-    let mut server = node.begin_load(&[LATE]);
-    let rival = TcpListener::bind(node.address).expect("a port that is only bound");
-    resume(&server);
-    assert_eq!(server.await_exit().code(), Some(69), "{}", server.log());
-    assert!(!server.folder().join("ports").exists());
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &[LATE]);
+    let rival = TcpListener::bind(host.address()).expect("a port that is only bound");
+    resume(&host);
+    assert_eq!(host.await_exit().code(), Some(69), "{}", host.log());
+    assert!(!host.folder().join("ports").exists());
     drop(rival);
-    let _server = Server::start_bare(&node.flags(&[LATE]));
-    node.connect().ask("mg saved\r\n", "HD\r\n");
+    host.start(&[LATE]);
+    host.connect().ask("mg saved\r\n", "HD\r\n");
 }
 
 #[test]
@@ -356,10 +331,10 @@ $cache->setOption(Memcached::OPT_REMOVE_FAILED_SERVERS, true);
 $cache->setOption(Memcached::OPT_SERVER_FAILURE_LIMIT, 1);
 foreach (array_slice($argv, 1) as $port) $cache->addServer('127.0.0.1', (int) $port);
 for ($number = 0; $number < 100; $number++) $cache->set('php' . $number % 50, 'v');";
-    let Some(node) = Node::new() else { return };
-    let _loading = node.begin_load(&[LATE]);
+    let Some(mut host) = saved_host() else { return };
+    begin_load(&mut host, &[LATE]);
     let other = Server::start(&[]);
-    let ports = [node.address, other.address()].map(|address| address.port().to_string());
+    let ports = [host.address(), other.address()].map(|address| address.port().to_string());
     for client in [
         python().args(["-c", PYTHON]),
         Command::new("php").args(["-r", PHP]),

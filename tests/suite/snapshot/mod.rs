@@ -106,12 +106,6 @@ fn kill(mut server: Server) {
     server.await_exit();
 }
 
-fn stop(mut server: Server, signal: Signal) -> String {
-    server.signal(signal);
-    assert!(server.await_exit().success(), "{}", server.log());
-    server.log()
-}
-
 #[test]
 fn items_are_restored_after_sigkill_with_other_settings() {
     let setup = Setup::new();
@@ -229,7 +223,7 @@ fn every_clean_stop_writes_a_snapshot_without_deleted_items() {
         assert_eq!(own_stat(&server, "snapshot_restored_items"), 1);
     }
     server.connect().ask("flush_all\r\n", "OK\r\n");
-    stop(server, Signal::TERM);
+    server.shut_down();
     let server = setup.start(&[]);
     server.connect().ask("get k4\r\n", "END\r\n");
     assert_eq!(server.connect().stat("curr_items"), 0);
@@ -333,7 +327,7 @@ fn a_snapshot_is_compressed_with_and_without_encryption() {
             );
         }
         let plain_size = client.stat("bytes");
-        stop(server, Signal::TERM);
+        server.shut_down();
         let size = std::fs::metadata(&setup.file).expect("a snapshot").len();
         assert!(size < plain_size / 2, "{size} of {plain_size}");
         let server = setup.start(flags);
@@ -384,7 +378,7 @@ fn the_final_snapshot_takes_the_space_of_the_previous_one() {
         client.ask(format!("ms k 600000\r\n{value}\r\n"), "HD\r\n");
         write_snapshot(&server);
         client.ask("ms later 1\r\nv\r\n", "HD\r\n");
-        let log = stop(server, Signal::TERM);
+        let log = server.shut_down();
         let written = disk.join("snapshot");
         assert!(std::fs::copy(written, &setup.file).is_ok(), "{log}");
         assert_eq!(setup.start(&[]).connect().stat("curr_items"), 2);
@@ -484,7 +478,7 @@ fn a_kept_copy_gives_way_to_the_last_snapshot() {
         return;
     };
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server, Signal::TERM);
+    server.shut_down();
     assert_eq!(setup.names(), ["snapshot"]);
     let server = setup.start(&[]);
     server
@@ -502,7 +496,7 @@ fn a_slow_disk_at_the_stop_brings_no_old_values_back() {
         "set k 0 0 3\r\nold\r\nset gone 0 0 1\r\nx\r\n",
         "STORED\r\n".repeat(2),
     );
-    stop(server, Signal::TERM);
+    server.shut_down();
     // The first sync of each thread is slower than a read from flash may be.
     let fault = "fdatasync:delay_enter=11000000:when=1";
     let new = setup.folder.path().join("snapshot.new");
@@ -517,7 +511,7 @@ fn a_slow_disk_at_the_stop_brings_no_old_values_back() {
         "set k 0 0 3\r\nnew\r\ndelete gone\r\n",
         "STORED\r\nDELETED\r\n",
     );
-    stop(server, Signal::TERM);
+    server.shut_down();
     let server = setup.start_periodic(&[]);
     server
         .connect()
@@ -527,7 +521,7 @@ fn a_slow_disk_at_the_stop_brings_no_old_values_back() {
 #[test]
 fn a_snapshot_serves_one_process() {
     let setup = Setup::new();
-    stop(setup.start(&[]), Signal::TERM);
+    setup.start(&[]).shut_down();
     let server = setup.start(&[]);
     let file = path_text(&setup.file);
     let flags = [
@@ -561,7 +555,7 @@ fn the_newer_of_snapshot_and_memory_file_is_used() {
         "set k 0 0 3\r\nold\r\nset gone 0 0 1\r\nx\r\n",
         "STORED\r\n".repeat(2),
     );
-    stop(server, Signal::TERM);
+    server.shut_down();
     let server = setup.start(&[]);
     let mut client = server.connect();
     client.ask("get gone\r\n", "VALUE gone 0 1\r\nx\r\nEND\r\n");
@@ -571,7 +565,7 @@ fn the_newer_of_snapshot_and_memory_file_is_used() {
         "set k 0 0 3\r\nnew\r\ndelete gone\r\n",
         "STORED\r\nDELETED\r\n",
     );
-    stop(server, Signal::TERM);
+    server.shut_down();
     let server = setup.start(&both);
     server
         .connect()
@@ -587,7 +581,7 @@ fn a_corrupt_snapshot_is_ignored_with_one_warning() {
         let line = format!("set k{number} 0 0 2000\r\n{}\r\n", "v".repeat(2000));
         client.ask(line, "STORED\r\n");
     }
-    stop(server, Signal::TERM);
+    server.shut_down();
     let whole = std::fs::read(&setup.file).expect("a snapshot");
     let invert = |file: &std::fs::File, offset: usize| {
         file.write_all_at(&[!whole[offset]], offset as u64)
@@ -631,7 +625,7 @@ fn a_snapshot_that_cannot_be_read_is_kept() {
     let kept = setup.folder.path().join("snapshot.not-loaded");
     let server = setup.start_periodic(&[]);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server, Signal::TERM);
+    server.shut_down();
     let whole = std::fs::read(&setup.file).expect("a snapshot");
     let other_version = [&b"larder snap 999\n"[..], &whole[16..]].concat();
     let damaged = [&whole[..20], b"?", &whole[21..]].concat();
@@ -675,7 +669,7 @@ fn a_snapshot_is_kept_only_if_a_lower_limit_drops_many_items_or_any_without_evic
         )
     };
     client.ask_all((0..100).map(|key| set(key, if key == 0 { 1_500_000 } else { 100_000 })));
-    stop(server, Signal::TERM);
+    server.shut_down();
     let whole = std::fs::read(&setup.file).expect("a snapshot");
     // The default `-I` drops one item.
     for (flag, is_kept) in [
@@ -685,7 +679,7 @@ fn a_snapshot_is_kept_only_if_a_lower_limit_drops_many_items_or_any_without_evic
         (NO_EVICTION[1], true),
     ] {
         std::fs::write(&setup.file, &whole).expect("a snapshot");
-        let log = stop(setup.start(&[flag]), Signal::TERM);
+        let log = setup.start(&[flag]).shut_down();
         assert!(log.contains("items do not fit"), "{log}");
         assert_eq!(log.contains("snapshot is kept"), is_kept, "{log}");
         assert!(
@@ -712,11 +706,11 @@ fn a_start_without_flash_loses_no_value_on_flash() {
         let mut client = server.connect();
         client.ask(format!("set k 0 0 2000\r\n{value}\r\n"), "STORED\r\n");
         client.await_stat("extstore_objects_used", |count| count == 1);
-        stop(server, Signal::TERM);
+        server.shut_down();
 
         let server = setup.start(flags);
         server.connect().ask("get k\r\n", "END\r\n");
-        let log = stop(server, Signal::TERM);
+        let log = server.shut_down();
         assert!(log.contains("-o ext_path is not set"), "{log}");
         assert!(log.contains("lost=1"), "{log}");
 
@@ -786,7 +780,7 @@ fn a_warm_restart_has_priority_over_the_snapshot() {
     let server = setup.start_periodic(&flags);
     server.connect().ask("set k 0 0 1\r\n1\r\n", "STORED\r\n");
     let cas = server.connect().command("mg k c");
-    stop(server, Signal::TERM);
+    server.shut_down();
     let server = setup.start_periodic(&flags);
     assert_eq!(server.connect().command("mg k c"), cas);
     assert!(
@@ -803,7 +797,7 @@ fn a_warm_restart_has_priority_over_the_snapshot() {
         .connect()
         .ask("get k\r\n", "VALUE k 0 1\r\n2\r\nEND\r\n");
     assert!(server.log().contains("starting with an empty cache"));
-    stop(server, Signal::TERM);
+    server.shut_down();
     let server = setup.start_periodic(&flags);
     server
         .connect()
@@ -903,7 +897,7 @@ fn snapshots_work_with_the_system_call_filter() {
     let server = setup.start(&["-o", "drop_privileges"]);
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
     write_snapshot(&server);
-    let log = stop(server, Signal::TERM);
+    let log = server.shut_down();
     assert_eq!(log.matches("snapshot written").count(), 2, "{log}");
 }
 
@@ -924,7 +918,7 @@ fn the_service_manager_gets_timeout_extensions() {
         "EXTEND_TIMEOUT_USEC=60000000\nSTATUS=Loading the snapshot\n"
     );
     assert!(next_notification().starts_with("READY=1\n"));
-    stop(server, Signal::TERM);
+    server.shut_down();
     assert!(next_notification().starts_with("STOPPING=1\n"));
     assert_eq!(
         next_notification(),

@@ -2,9 +2,7 @@
 
 use std::process::Command;
 
-use rustix::process::Signal;
-
-use super::{PERIODIC, Setup, kill, start_on_small_disk, stop, write_snapshot};
+use super::{PERIODIC, Setup, kill, start_on_small_disk, write_snapshot};
 use crate::support::server::{larderd, remove_test_variables, run};
 use crate::support::third_party::{self, needs};
 use crate::support::values::incompressible;
@@ -18,7 +16,7 @@ fn setup_with_item() -> Setup {
     let setup = Setup::new();
     let server = setup.start(&[]);
     server.connect().ask("ms k 1\r\nv\r\n", "HD\r\n");
-    stop(server, Signal::TERM);
+    server.shut_down();
     setup
 }
 
@@ -33,7 +31,7 @@ fn items_survive_clean_restarts_but_no_crash() {
     // An interval that is added after the crash finds nothing to return to either.
     for (flags, next) in [(&[][..], &[][..]), (&ONCE, &ONCE), (&[], &[PERIODIC])] {
         let setup = setup_with_item();
-        stop(setup.start(flags), Signal::TERM);
+        setup.start(flags).shut_down();
         let server = setup.start(flags);
         server.connect().ask("md k\r\n", "HD\r\n");
         kill(server);
@@ -46,7 +44,7 @@ fn a_snapshot_that_a_warm_restart_has_skipped_is_used_too() {
     let setup = setup_with_item();
     let memory = setup.folder.path().join("memory");
     let flags = ["-m8", "-e", path_text(&memory)];
-    stop(setup.start(&flags), Signal::TERM);
+    setup.start(&flags).shut_down();
     let server = setup.start(&flags);
     server.connect().ask("md k\r\n", "HD\r\n");
     kill(server);
@@ -63,7 +61,7 @@ fn a_requested_snapshot_is_loaded_only_after_it_is_copied() {
         kill(server);
         let server = setup.start(flags);
         expect_empty(&server, "the last process crashed");
-        stop(server, Signal::TERM);
+        server.shut_down();
         std::fs::copy(setup.requested(), &setup.file).expect("the requested snapshot");
         setup.start(flags).connect().ask("mg k\r\n", "HD\r\n");
     }
@@ -115,7 +113,7 @@ fn a_snapshot_is_not_loaded_above_its_age() {
         let server = setup.start(&ONCE);
         let requests = format!("ms k 1\r\nv\r\ndebugtime {shift}\r\n");
         server.connect().ask(requests, "HD\r\nOK\r\n");
-        stop(server, Signal::TERM);
+        server.shut_down();
         let server = setup.start(&ONCE);
         assert_eq!(
             server.connect().stat("curr_items"),
@@ -152,7 +150,7 @@ fn a_full_disk_leaves_an_empty_snapshot() {
             .connect()
             .ask(format!("ms {key} 600000\r\n{value}\r\n"), "HD\r\n");
     }
-    let log = stop(server, Signal::TERM);
+    let log = server.shut_down();
     assert!(log.contains("No space left"), "{log}");
     std::fs::copy(disk.join("snapshot"), &setup.file).expect("a file");
     expect_empty(&setup.start(&[]), "full disk");

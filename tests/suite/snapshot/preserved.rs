@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use rustix::process::Signal;
 
-use super::{PERIODIC, Setup, kill, start_on_small_disk_with, stop, write_snapshot};
+use super::{PERIODIC, Setup, kill, start_on_small_disk_with, write_snapshot};
 use crate::flash::faults::start_traced;
 use crate::support::cli::larder;
 use crate::support::process::wait_until;
@@ -34,7 +34,7 @@ impl Setup {
             (request, "HD\r\n".to_owned())
         };
         server.connect().ask_all((0..ITEM_COUNT).map(set));
-        stop(server, Signal::TERM);
+        server.shut_down();
         fs::read(&self.file).expect("a snapshot")
     }
 
@@ -68,9 +68,9 @@ fn the_advice_restores_the_newest_values_also_the_second_time() {
         let flags = if is_warm { &warm[..] } else { &[] };
         let low = [flags, &[LOW_LIMIT, "-o", "drop_privileges"]].concat();
         let first = setup.fill(flags, 1);
-        stop(setup.start(&low), Signal::TERM);
+        setup.start(&low).shut_down();
         setup.fill(flags, 2);
-        let log = stop(setup.start(&low), Signal::TERM);
+        let log = setup.start(&low).shut_down();
         assert!(log.contains(PROMISE), "{log}");
 
         fs::rename(setup.preserved(""), &setup.file).expect("the preserved snapshot");
@@ -88,7 +88,7 @@ fn a_snapshot_that_the_operator_has_renamed_keeps_its_name() {
     let snapshot = setup.fill(&[], 1);
     let server = setup.start_periodic(&[LOW_LIMIT]);
     fs::rename(&setup.file, setup.preserved("")).expect("the snapshot");
-    stop(server, Signal::TERM);
+    server.shut_down();
     setup.expect_preserved("", &snapshot);
 }
 
@@ -102,7 +102,7 @@ fn a_snapshot_that_does_not_fit_is_preserved_at_once_and_not_loaded_again() {
         kill(server);
         let server = setup.start(&[HIGH_LIMIT]);
         assert_eq!(server.connect().stat("curr_items"), 0);
-        stop(server, Signal::TERM);
+        server.shut_down();
         setup.expect_preserved("", &snapshot);
         fs::rename(setup.preserved(""), &setup.file).expect("the preserved snapshot");
         expect_items(&setup.start(&[HIGH_LIMIT]), 1);
@@ -133,7 +133,7 @@ fn the_first_the_largest_and_the_newest_snapshot_remain() {
     let setup = Setup::new();
     let snapshots = [10, 20, 60, 50, 40, 30].map(|size| {
         let snapshot = setup.write_unreadable(size);
-        let log = stop(setup.start(&[]), Signal::TERM);
+        let log = setup.start(&[]).shut_down();
         setup.expect_preserved("", &snapshot);
         // Returning to it would only discard the current items.
         assert!(log.contains(PROMISE) && !log.contains("return to"), "{log}");
@@ -154,10 +154,9 @@ fn repeated_warm_restarts_with_a_low_limit_leave_a_complete_snapshot() {
     fs::write(setup.preserved(""), "earlier").expect("a file");
     setup.fill(&flags, 1);
     for _ in 0..5 {
-        stop(
-            setup.start(&[&flags[..], &[LOW_LIMIT]].concat()),
-            Signal::TERM,
-        );
+        setup
+            .start(&[&flags[..], &[LOW_LIMIT]].concat())
+            .shut_down();
     }
     let second = setup.preserved(".2");
     let complete = if second.exists() {
@@ -230,7 +229,7 @@ fn a_full_disk_at_shutdown_removes_earlier_snapshots_but_not_the_promised_one() 
         let value = incompressible(value_size);
         let set = format!("ms k {value_size}\r\n{value}\r\n");
         server.connect().ask(set, "HD\r\n");
-        let log = stop(server, Signal::TERM);
+        let log = server.shut_down();
         assert_eq!(super::names_in(&disk), expected, "{log}");
         let preserved = fs::metadata(disk.join("snapshot.not-loaded"));
         assert_eq!(preserved.expect("a file").len(), 600_016);

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use rustix::process::Signal;
 
-use super::{Setup, stop};
+use super::Setup;
 use crate::admin::get;
 use crate::support::process::wait_until;
 use crate::support::server::{free_port, larderd};
@@ -108,7 +108,7 @@ fn check_kills(option: &str) {
     let mut kill_at: i32 = -1;
     loop {
         fill(&server);
-        stop(server, Signal::TERM);
+        server.shut_down();
         let (has_deleted, has_survived) = delete_and_stop(&library, kill_at, &flags);
         server = Server::start(&flags);
         let numbers = numbers_in(&server);
@@ -154,7 +154,7 @@ fn readyz_shows_the_progress_of_a_load() {
     let setup = Setup::new();
     let server = setup.start(&[]);
     fill(&server);
-    stop(server, Signal::TERM);
+    server.shut_down();
     let library = preload::compile(setup.folder.path(), GATE);
     let gate = setup.folder.path().join("gate");
     let admin = SocketAddr::from(([127, 0, 0, 1], free_port()));

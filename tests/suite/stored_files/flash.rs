@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use super::snapshot::beginning;
-use super::{CHANGED, ITEMS, expect_items, stop, store_items, stored_file, unpacked};
+use super::{CHANGED, ITEMS, expect_items, store_items, stored_file, unpacked};
 use crate::support::{Server, path_text};
 
 /// All values go to flash when they are idle for a second.
@@ -70,7 +70,7 @@ fn fixed_parts_of_a_flash_file_change_only_with_its_number() {
     client.ask("debugtime +2\r\n", "OK\r\n");
     client.await_stat("extstore_objects_used", |count| count == ITEMS.len() as u64);
     drop(client);
-    stop(server);
+    server.shut_down();
     let stored = unpacked("flash-01.tar.gz");
     assert_eq!(
         fixed_parts(folder.path()),

@@ -4,7 +4,7 @@
 //! eviction. Since 0.7.0, the small values came before the last large ones. The large values compress well in the
 //! archive, which keeps it small.
 
-use super::{compressible_value, stop, unpacked};
+use super::{compressible_value, unpacked};
 use crate::support::{Server, path_text};
 
 struct Archive {
@@ -139,7 +139,7 @@ fn the_memory_file_of_a_full_compressed_cache_opens_whole_and_stays_whole() {
         for _ in 0..2 {
             let server = start("-e", &directory.path().join("memory"));
             expect_all_items(&server, archive);
-            stop(server);
+            server.shut_down();
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
 
-use super::{CHANGED, expect_items, stop, store_items, unpacked};
+use super::{CHANGED, expect_items, store_items, unpacked};
 use crate::any_limit::{GIB, host_allows};
 use crate::support::third_party::needs;
 use crate::support::{Server, Supervisor, path_text};
@@ -42,7 +42,7 @@ fn memory_files_of_all_versions_open_whole_and_stay_whole() {
         for _ in 0..2 {
             let server = start(folder.path());
             expect_items(&server, true);
-            stop(server);
+            server.shut_down();
         }
     }
 }
@@ -63,7 +63,7 @@ fn memory_files_of_large_limits_open_whole_and_stay_whole() {
             let server = Server::start(&["-m", limit, "-t", "1", "-e", path_text(&file)]);
             expect_items(&server, true);
             assert_eq!(server.log().contains("coarse layout"), is_coarse);
-            stop(server);
+            server.shut_down();
         }
     }
 }
@@ -142,7 +142,7 @@ fn the_beginning_of_a_memory_file_changes_only_with_its_number() {
     let folder = tempfile::tempdir().expect("a folder");
     let server = start(folder.path());
     store_items(&mut server.connect());
-    stop(server);
+    server.shut_down();
     let stored = unpacked("memory-006-small.tar.gz");
     assert_eq!(
         beginning(folder.path()),

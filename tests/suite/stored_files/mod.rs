@@ -27,7 +27,6 @@ mod users;
 use std::path::PathBuf;
 use std::process::Command;
 
-use rustix::process::Signal;
 use tempfile::TempDir;
 
 use crate::support::{Client, Server};
@@ -142,11 +141,6 @@ pub(super) fn unpacked(name: &str) -> TempDir {
     let status = tar.arg("-C").arg(folder.path()).status();
     assert!(status.expect("tar").success(), "{name}");
     folder
-}
-
-pub(super) fn stop(mut server: Server) {
-    server.signal(Signal::TERM);
-    assert!(server.await_exit().success(), "{}", server.log());
 }
 
 /// Stores [`ITEMS`].

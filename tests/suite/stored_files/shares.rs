@@ -7,7 +7,7 @@ use larder::cluster::nodes_file::encode_state;
 use larder::cluster::placement::{Client as HashingScheme, Placement};
 use tempfile::TempDir;
 
-use super::{CHANGED, stop, stored_file};
+use super::{CHANGED, stored_file};
 use crate::support::process::wait_until;
 use crate::support::{Server, path_text};
 
@@ -51,7 +51,7 @@ fn start(shares: &str) -> (Server, TempDir) {
             .connect()
             .ask(format!("ms {key} 1\r\nx\r\n"), "HD\r\n");
     }
-    stop(server);
+    server.shut_down();
     std::fs::write(directory.path().join("state.shares"), shares).expect("a file");
     (Server::start(&flags), directory)
 }

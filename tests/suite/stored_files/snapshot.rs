@@ -5,7 +5,7 @@ use std::fs;
 use rustix::fs::{XattrFlags, setxattr};
 use rustix::process::Signal;
 
-use super::{CHANGED, expect_items, stop, stored_file, unpacked};
+use super::{CHANGED, expect_items, stored_file, unpacked};
 use crate::support::server::run;
 use crate::support::tier::skip;
 use crate::support::{Server, path_text, text_file};
@@ -59,7 +59,7 @@ fn with_a_key_an_unencrypted_snapshot_is_refused_until_it_is_converted_whole() {
             let option = words.find(|word| word.starts_with("--snapshot-unencrypted-until="));
             option.expect("advice").clone_into(&mut advice);
         }
-        stop(Server::start(&[&flags[..], &[&advice]].concat()));
+        Server::start(&[&flags[..], &[&advice]].concat()).shut_down();
         assert!(
             fs::read(&file)
                 .expect("a snapshot")
@@ -103,7 +103,7 @@ fn the_beginning_of_a_snapshot_changes_only_with_its_number() {
     let server = Server::start(&["-m", "4", "-t", "1", "--snapshot", path_text(&file)]);
     // Items that do not fit into one block have another kind of block, and the order of items is random.
     server.connect().ask("set k 0 0 1\r\nv\r\n", "STORED\r\n");
-    stop(server);
+    server.shut_down();
     let written = fs::read(file).expect("a snapshot");
     let stored = fs::read(stored_file("snapshot-004")).expect("a snapshot");
     assert_eq!(beginning(&written), beginning(&stored), "{CHANGED}");
@@ -117,7 +117,7 @@ fn the_beginning_of_an_encrypted_snapshot_changes_only_with_its_number() {
     let key = format!("ext_key_file={}", path_text(&file("key")));
     let new = file("new");
     let server = Server::start(&["--snapshot", path_text(&new), "-o", &key]);
-    stop(server);
+    server.shut_down();
     let written = fs::read(new).expect("a snapshot");
     // Salt and id of the key follow.
     assert_eq!(written[..16], stored_snapshot[..16], "{CHANGED}");

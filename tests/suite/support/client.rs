@@ -190,6 +190,16 @@ impl Client {
         }
     }
 
+    /// The version and the nodes of `config get cluster`. `None` if the connection was closed.
+    pub(crate) fn node_list(&mut self) -> Option<(u32, String)> {
+        if !self.try_send("config get cluster\r\n") {
+            return None;
+        }
+        let [head, version, nodes, _, end] = [(); 5].map(|()| self.line());
+        let is_list = head.starts_with("CONFIG cluster 0 ") && end == "END";
+        is_list.then(|| (version.parse().expect("a version"), nodes))
+    }
+
     /// One value of a `stats` report.
     pub(crate) fn find_stat(&mut self, report: &str, name: &str) -> Option<String> {
         let wanted = format!("STAT {name} ");

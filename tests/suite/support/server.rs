@@ -39,7 +39,7 @@ enum Until {
 pub(crate) struct Server {
     child: Running,
     folder: tempfile::TempDir,
-    port: u16,
+    pub(super) address: SocketAddr,
     /// Outlives the daemon, which would log a warning for each notification that nobody receives.
     supervisor: Option<Supervisor>,
 }
@@ -240,7 +240,7 @@ os.execv(sys.argv[1], sys.argv[1:])
         let mut server = Self {
             child,
             folder,
-            port: 0,
+            address: (Ipv4Addr::LOCALHOST, 0).into(),
             supervisor,
         };
         if until == Until::Spawned {
@@ -249,8 +249,9 @@ os.execv(sys.argv[1], sys.argv[1:])
         let has_started = wait_until(|| {
             let is_ready = server.supervisor.as_ref().map(Supervisor::take_readiness);
             // The file may exist before it has the ports.
-            server.port = first_port(&report).unwrap_or(0);
-            let is_listening = server.port != 0 || (!on_tcp && server.socket().exists());
+            let port = first_port(&report).unwrap_or(0);
+            server.address.set_port(port);
+            let is_listening = port != 0 || (!on_tcp && server.socket().exists());
             is_ready.unwrap_or(is_listening) || server.exited().is_some()
         });
         let running = has_started && server.exited().is_none();
@@ -264,7 +265,7 @@ os.execv(sys.argv[1], sys.argv[1:])
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
-        (Ipv4Addr::LOCALHOST, self.port).into()
+        self.address
     }
 
     /// Temporary folder, removed with this server.
@@ -296,6 +297,12 @@ os.execv(sys.argv[1], sys.argv[1:])
     pub(crate) fn log(&self) -> String {
         let bytes = std::fs::read(self.folder.path().join("log")).unwrap_or_default();
         String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    #[track_caller]
+    pub(crate) fn await_log(&self, words: &str) {
+        let is_logged = wait_until(|| self.log().contains(words));
+        assert!(is_logged, "{words}: {}", self.log());
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -332,6 +339,22 @@ os.execv(sys.argv[1], sys.argv[1:])
         });
         assert!(ended, "still running: {}", self.log());
         status.expect("an exit status")
+    }
+
+    /// Sends a signal, unless the process has exited, and waits for the exit.
+    #[track_caller]
+    pub(crate) fn end_by(&mut self, signal: Signal) -> ExitStatus {
+        if self.exited().is_none() {
+            self.signal(signal);
+        }
+        self.await_exit()
+    }
+
+    /// Sends SIGTERM, and expects a clean exit. Returns the log.
+    #[track_caller]
+    pub(crate) fn shut_down(mut self) -> String {
+        assert!(self.end_by(Signal::TERM).success(), "{}", self.log());
+        self.log()
     }
 }
 

@@ -2,10 +2,9 @@
 
 use rustix::process::Signal;
 
-use super::nodes::Cluster;
 use super::{RULE, set};
 use crate::cluster::pair::{Pair, Role};
-use crate::support::{Client, Server, path_text};
+use crate::support::{Client, Cluster, Server, path_text};
 
 fn cas_of(mut client: Client, key: &str) -> u64 {
     let reply = client.command(&format!("mg {key} c"));
@@ -24,10 +23,10 @@ const DISTANCE_MIN: u64 = 100;
 #[test]
 fn replicating_nodes_count_from_different_cas_values() {
     let pair = Pair::start(&[]);
-    let cluster = Cluster::start(2, &[RULE]);
+    let cluster = Cluster::replicated(2, &[RULE]);
     for clients in [
         Role::BOTH.map(|role| pair.connect(role)),
-        [0, 1].map(|index| cluster.servers[index].connect()),
+        [0, 1].map(|index| cluster[index].connect()),
     ] {
         let [first, second] = clients.map(next_cas);
         assert!(first.abs_diff(second) > DISTANCE_MIN, "{first} {second}");
@@ -40,13 +39,13 @@ fn replicating_nodes_count_from_different_cas_values() {
 fn only_a_memory_file_keeps_the_cas_values_and_later_ones_are_higher() {
     larder_test_support::long_running!();
     for persistence in ["--memory-file=FILES.memory", "--snapshot=FILES.snapshot"] {
-        let mut cluster = Cluster::start(2, &[RULE, "-m8", persistence]);
-        let before = next_cas(cluster.servers[0].connect());
-        cluster.stop(0, Signal::TERM);
+        let mut cluster = Cluster::replicated(2, &[RULE, "-m8", persistence]);
+        let before = next_cas(cluster[0].connect());
+        cluster[0].stop(Signal::TERM);
         cluster.resume_until_ready(0);
-        let after = cas_of(cluster.servers[0].connect(), "probe");
+        let after = cas_of(cluster[0].connect(), "probe");
         assert_eq!(after == before, persistence.contains("memory"), "{after}");
-        assert!((after + 1..1 << 31).contains(&next_cas(cluster.servers[0].connect())));
+        assert!((after + 1..1 << 31).contains(&next_cas(cluster[0].connect())));
     }
 }
 

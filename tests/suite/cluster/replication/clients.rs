@@ -5,8 +5,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use rustix::process::Signal;
 
-use super::nodes::Cluster;
 use crate::cluster::rebalance::name;
+use crate::support::Cluster;
 use crate::support::cli::larder_ok;
 use crate::support::process::{TIMEOUT_VARIABLE, test_timeout_s, wait_until};
 use crate::support::scale::scaled;
@@ -70,17 +70,17 @@ fn sessions_on(cluster: &Cluster, command: Command, words: &[&str]) -> Sessions 
         command,
         words,
         session_count(),
-        cluster.servers.iter().map(name),
+        cluster.servers().into_iter().map(name),
     )
 }
 
 /// Kills one of three nodes, changes all sessions without it, and starts it again.
 fn lose_a_node(client: &str, command: fn() -> Command, words: &[&str], misses_max: usize) {
-    let mut cluster = Cluster::start(3, &[&format!("--copies=session:={client}")]);
+    let mut cluster = Cluster::replicated(3, &[&format!("--copies=session:={client}")]);
     let mut sessions = sessions_on(&cluster, command(), words);
     sessions.ask("write 1");
     cluster.await_current();
-    cluster.stop(1, Signal::KILL);
+    cluster[1].stop(Signal::KILL);
     let (misses, old) = sessions.ask("read 1");
     assert!(
         misses <= misses_max && old == 0,
@@ -93,9 +93,7 @@ fn lose_a_node(client: &str, command: fn() -> Command, words: &[&str], misses_ma
         sessions_on(&cluster, command(), words).ask("read 2"),
         (0, 0)
     );
-    assert!(wait_until(|| cluster.servers[1]
-        .log()
-        .contains("resynced items")));
+    assert!(wait_until(|| cluster[1].log().contains("resynced items")));
     assert_eq!(sessions.ask("read 2"), (0, 0));
 }
 
@@ -120,7 +118,7 @@ fn pylibmc_misses_three_reads_at_most() {
 #[test]
 fn sessions_of_php_are_back_with_their_node() {
     needs!("PHP client");
-    let mut cluster = Cluster::start(
+    let mut cluster = Cluster::replicated(
         3,
         &[
             "--copies=memc.sess.key.=ketama",
@@ -131,12 +129,12 @@ fn sessions_of_php_are_back_with_their_node() {
     let mut sessions = sessions_on(&cluster, Command::new("php"), &["sessions.php"]);
     sessions.ask("write 1");
     // The node will start with these old sessions.
-    larder_ok(&name(&cluster.servers[1]), &["snapshot"]);
+    larder_ok(&name(&cluster[1]), &["snapshot"]);
     sessions.ask("write 2");
     cluster.await_current();
-    cluster.stop(1, Signal::KILL);
+    cluster[1].stop(Signal::KILL);
     cluster.resume_until_ready(1);
-    let items = cluster.servers[1].connect().stat("curr_items");
+    let items = cluster[1].connect().stat("curr_items");
     assert!(items > session_count() as u64 / 5, "{items} items");
     assert_eq!(sessions.ask("read 2"), (0, 0));
 }

@@ -2,11 +2,10 @@
 
 use rustix::process::Signal;
 
-use super::nodes::Cluster;
 use super::{RULE, set, value};
 use crate::cluster::pair::{Pair, Role};
 use crate::support::process::wait_until;
-use crate::support::{Authority, Client, Server};
+use crate::support::{Authority, Client, Cluster, Server};
 
 const REFUSAL: &str = "ERROR Too many open connections";
 const LIMIT: u64 = 20;
@@ -59,15 +58,15 @@ fn a_primary_recovers_from_a_full_standby() {
 
 #[test]
 fn a_sharded_node_recovers_from_a_full_peer() {
-    let mut cluster = Cluster::start(2, &[RULE, &format!("-c{LIMIT}")]);
+    let mut cluster = Cluster::replicated(2, &[RULE, &format!("-c{LIMIT}")]);
     let keys = cluster.fill("v");
     cluster.await_current();
-    cluster.stop(0, Signal::KILL);
-    let mut peer = cluster.servers[1].connect();
-    let _clients = exhaust(&mut peer, || cluster.servers[1].connect());
+    cluster[0].stop(Signal::KILL);
+    let mut peer = cluster[1].connect();
+    let _clients = exhaust(&mut peer, || cluster[1].connect());
 
-    cluster.resume(0);
-    let is_recovered = |key: &String| value(&cluster.servers[0], key).is_some();
+    cluster[0].start_unready(&[]);
+    let is_recovered = |key: &String| value(&cluster[0], key).is_some();
     assert!(
         wait_until(|| keys.iter().all(is_recovered)),
         "{}",

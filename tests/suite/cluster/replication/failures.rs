@@ -4,20 +4,20 @@ use larder::cluster::placement::Client as HashingScheme;
 use rustix::process::Signal;
 
 use super::keys::Keys;
-use super::nodes::{Cluster, link_states};
 use super::{RULE, set, value};
 use crate::cluster::application::Application;
 use crate::cluster::rebalance::{change, name, node};
-use crate::support::Server;
+use crate::support::cluster::link_states;
 use crate::support::process::wait_until;
+use crate::support::{Cluster, Host};
 
 #[test]
 fn requests_that_have_waited_in_a_hanging_node_bring_no_old_values() {
     larder_test_support::long_running!();
-    let cluster = Cluster::start(2, &[RULE]);
+    let cluster = Cluster::replicated(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
-    let [first, second] = [0, 1].map(|index| &cluster.servers[index]);
+    let [first, second] = [0, 1].map(|index| &cluster[index]);
     let mut given_up = first.connect();
     given_up.sync();
     first.pause();
@@ -43,10 +43,10 @@ fn requests_that_have_waited_in_a_hanging_node_bring_no_old_values() {
 #[test]
 fn batches_that_outlast_the_pause_after_a_hang_bring_no_old_values() {
     larder_test_support::long_running!();
-    let cluster = Cluster::start(2, &[RULE]);
+    let cluster = Cluster::replicated(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
-    let [first, second] = [0, 1].map(|index| &cluster.servers[index]);
+    let [first, second] = [0, 1].map(|index| &cluster[index]);
     let connect = |key| {
         let mut client = first.connect();
         client.sync();
@@ -76,14 +76,14 @@ fn batches_that_outlast_the_pause_after_a_hang_bring_no_old_values() {
 #[test]
 fn an_empty_host_recovers_the_items_of_the_node_that_it_replaces() {
     larder_test_support::long_running!();
-    let mut cluster = Cluster::start(3, &[RULE]);
+    let mut cluster = Cluster::replicated(3, &[RULE]);
     let sessions = Keys::sessions(0..3000);
     sessions.write(&cluster, "1");
     cluster.await_current();
     for index in 0..3 {
         cluster.replace_host(index);
         // The peer must keep its replicas when it meets a node without a list.
-        let peer = &cluster.servers[(index + 1) % 3];
+        let peer = &cluster[(index + 1) % 3];
         let has_met = |(state, _): &(String, u64)| state == "other-settings";
         assert!(wait_until(|| link_states(peer).iter().any(has_met)));
         sessions.expect(&cluster, Some("1"));
@@ -95,20 +95,16 @@ fn an_empty_host_recovers_the_items_of_the_node_that_it_replaces() {
 #[test]
 fn adding_a_node_loses_no_item_and_replication_resumes() {
     larder_test_support::long_running!();
-    let mut cluster = Cluster::start(2, &["--copies=user:=pymemcache"]);
-    let application = Application::new(
-        HashingScheme::Pymemcache,
-        cluster.servers[0].address(),
-        3000,
-    );
+    let mut cluster = Cluster::replicated(2, &["--copies=user:=pymemcache"]);
+    let application = Application::new(HashingScheme::Pymemcache, cluster[0].address(), 3000);
     cluster.await_current();
-    cluster.servers.push(cluster.launch_unlisted());
-    let words = ["join", &node(&cluster.servers[2])];
-    let mut application = change(application, &name(&cluster.servers[0]), &words);
+    cluster.hosts.push(cluster.start_unlisted());
+    let words = ["join", &node(&cluster[2])];
+    let mut application = change(application, &name(&cluster[0]), &words);
     application.rewrite();
     cluster.await_current();
     let items = cluster
-        .servers
+        .hosts
         .iter()
         .map(|server| server.connect().list("lru_crawler metadump all"));
     let key = |line: String| {
@@ -119,13 +115,10 @@ fn adding_a_node_loses_no_item_and_replication_resumes() {
     assert_eq!(listed.len(), 3000);
     // Listings skip replicas, so look for each key on all nodes.
     let gets: String = listed.iter().map(|key| format!("mg {key}\r\n")).collect();
-    let hit_count = |server: &Server| {
+    let hit_count = |server: &Host| {
         let mut client = server.connect();
         client.send(&gets);
         listed.iter().filter(|_| client.line() == "HD").count()
     };
-    assert_eq!(
-        cluster.servers.iter().map(hit_count).sum::<usize>(),
-        2 * 3000
-    );
+    assert_eq!(cluster.hosts.iter().map(hit_count).sum::<usize>(), 2 * 3000);
 }

@@ -4,8 +4,7 @@ use std::ops::Range;
 
 use larder::cluster::placement::{Client as HashingScheme, Placement};
 
-use super::nodes::Cluster;
-use crate::support::Client;
+use crate::support::{Client, Cluster};
 
 /// Requests that are sent before their replies are read.
 const PIPELINE_DEPTH: usize = 500;
@@ -87,12 +86,12 @@ impl Keys {
 
     /// The keys that a client sends to each node.
     pub(super) fn by_node(&self, cluster: &Cluster) -> Vec<Vec<String>> {
-        let placement = Placement::new(self.scheme, cluster.list.nodes(), &[]);
-        let mut keys = vec![Vec::new(); cluster.servers.len()];
+        let placement = Placement::new(self.scheme, cluster.node_list().nodes(), &[]);
+        let mut keys = vec![Vec::new(); cluster.hosts.len()];
         for number in self.numbers.clone() {
             let key = format!("{}{number}", self.prefix);
             let mut node = placement.owner(key.as_bytes()).expect("a node");
-            if cluster.stopped.contains(&node) {
+            if !cluster[node].is_up {
                 node = placement.next(key.as_bytes(), node).expect("a second node");
             }
             keys[node].push(key);
@@ -106,7 +105,7 @@ impl Keys {
         mut request: impl FnMut(&str) -> String,
         read_reply: &mut dyn FnMut(&mut Client),
     ) {
-        let nodes = cluster.servers.iter().zip(self.by_node(cluster));
+        let nodes = cluster.hosts.iter().zip(self.by_node(cluster));
         for (server, keys) in nodes.filter(|(_, keys)| !keys.is_empty()) {
             let mut client = server.connect();
             for keys in keys.chunks(PIPELINE_DEPTH) {

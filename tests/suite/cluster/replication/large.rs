@@ -7,9 +7,10 @@ use rustix::process::Signal;
 
 use super::RULE;
 use super::keys::Keys;
-use super::nodes::{Cluster, link_states};
-use super::proxy::Network;
 use super::restarts::restart_in_turn;
+use crate::support::Cluster;
+use crate::support::cluster::link_states;
+use crate::support::proxy::Network;
 use crate::support::random::SeededRandom;
 use crate::support::scale::scaled;
 
@@ -28,7 +29,7 @@ const fn dalli_keys(prefix: &'static str, first: usize, count: usize) -> Keys {
 fn expect_no_loss(disrupt: fn(&mut Cluster)) {
     let count = scaled(100_000, 300_000, 1_500_000);
     let memory = format!("-m{}", 64 + count / 5000);
-    let mut cluster = Cluster::start(3, &[DALLI_RULE, &memory]);
+    let mut cluster = Cluster::replicated(3, &[DALLI_RULE, &memory]);
     let sessions = dalli_keys("session:", 0, count);
     let value = "v".repeat(100);
     sessions.write(&cluster, &value);
@@ -63,7 +64,7 @@ fn active_sessions_of_a_full_cache_survive_a_crash() {
     const ROUNDS_PER_FILL: usize = 20;
     const MEMORY_MB: usize = 64;
     let flags = [DALLI_RULE, &format!("-m{MEMORY_MB}")];
-    let mut cluster = Cluster::start(3, &flags);
+    let mut cluster = Cluster::replicated(3, &flags);
     let value = "v".repeat(VALUE_SIZE);
     let sessions = dalli_keys("session:", 0, 100 * MEMORY_MB);
     sessions.write(&cluster, &value);
@@ -75,10 +76,10 @@ fn active_sessions_of_a_full_cache_survive_a_crash() {
         pages.write_with(&cluster, || random.text(VALUE_SIZE / 2).repeat(2));
         sessions.read(&cluster, &value);
     }
-    assert!(cluster.servers[1].connect().stat("evictions") > 0);
+    assert!(cluster[1].connect().stat("evictions") > 0);
     let before = sessions.read(&cluster, &value);
     let on_node = sessions.by_node(&cluster)[0].len();
-    cluster.stop(0, Signal::KILL);
+    cluster[0].stop(Signal::KILL);
     let after = sessions.read(&cluster, &value);
     println!("{on_node} sessions on the node; before its crash {before:?}, afterwards {after:?}");
     assert_eq!(after.other, 0);
@@ -98,7 +99,7 @@ fn write_at(
     let set = |key: &String| format!("set {key} 0 0 100 noreply\r\n{value}\r\n");
     let batch = |keys: &[String]| (keys.len(), keys.iter().map(set).collect::<String>());
     let batches: Vec<_> = keys.chunks(500).map(batch).collect();
-    let mut client = cluster.servers[0].connect();
+    let mut client = cluster[0].connect();
     let begun = Instant::now();
     let mut next_check = begun;
     let mut written = 0;
@@ -129,19 +130,19 @@ fn heavy_writes_cause_lag_but_no_loss_of_replicas() {
         round_trip: Duration::from_millis(1),
         bytes_per_second: u32::MAX,
     };
-    let mut cluster = Cluster::start_over(network, 2, &[RULE, "-m512"]);
+    let mut cluster = Cluster::replicated_over(network, 2, &[RULE, "-m512"]);
     let idle = Keys::sessions(0..2000);
     let busy = Keys::sessions(2000..800_000);
     let busy_keys = busy.by_node(&cluster).swap_remove(0);
     idle.write(&cluster, "1");
     cluster.await_current();
     // From here on, reads go to the replicas on the second node.
-    cluster.stopped.push(0);
+    cluster[0].is_up = false;
     for rate in [steady_rate, f64::INFINITY] {
         let mut waiting_max = 0;
         let reached = write_at(&cluster, &busy_keys, rate, duration, &mut || {
             idle.expect(&cluster, Some("1"));
-            waiting_max = waiting_max.max(link_states(&cluster.servers[0])[0].1);
+            waiting_max = waiting_max.max(link_states(&cluster[0])[0].1);
         });
         let ended = Instant::now();
         cluster.await_current();
@@ -151,6 +152,6 @@ fn heavy_writes_cause_lag_but_no_loss_of_replicas() {
         );
     }
     idle.expect(&cluster, Some("1"));
-    let [primary, replica] = [0, 1].map(|it| cluster.servers[it].connect().stat("curr_items"));
+    let [primary, replica] = [0, 1].map(|it| cluster[it].connect().stat("curr_items"));
     assert_eq!(primary, replica);
 }

@@ -1,6 +1,6 @@
 //! Replication (`--copies`): real nodes that are killed, hang and restart, and real clients.
 //!
-//! `nodes.rs` runs the daemons, `keys.rs` is a client that fails over, and `proxy.rs` slows a link down.
+//! `nodes.rs` starts and replaces the nodes, and `keys.rs` is a client that fails over.
 
 mod cas_values;
 pub(crate) mod clients;
@@ -14,7 +14,6 @@ mod names;
 mod nodes;
 mod one_view;
 mod peer_errors;
-pub(super) mod proxy;
 mod rebalancing;
 mod refusals;
 mod restarts;

@@ -5,10 +5,9 @@ use std::process::Command;
 
 use super::refusals::{ask, await_refusal};
 use super::set;
-use crate::cluster::fresh_address;
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
-use crate::support::{Client, Server, path_text};
+use crate::support::{Client, Server, fresh_address, path_text};
 
 /// Longer than any test.
 const HANG_S: u32 = 100_000;

@@ -5,36 +5,36 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use super::nodes::{Cluster, readiness};
+use super::nodes::readiness;
 use super::{RULE, set, value};
 use crate::cli_status::{cell, column, status};
 use crate::cluster::rebalance::name;
-use crate::support::Server;
 use crate::support::cli::{command, larder, larder_fails, larder_json, larder_ok};
 use crate::support::process::wait_until;
+use crate::support::{Cluster, Server};
 
 #[test]
 fn restarts_that_follow_only_status_wait_lose_nothing() {
     larder_test_support::long_running!();
-    let mut cluster = Cluster::start(3, &[RULE]);
+    let mut cluster = Cluster::replicated(3, &[RULE]);
     cluster.fill("1");
     cluster.await_current();
     for index in 0..3 {
-        cluster.stop(index, Signal::KILL);
+        cluster[index].stop(Signal::KILL);
         // The command is given the node that is down, and later one that is up.
         let mut waiting = command()
-            .args(["status", "--wait", "-s", &name(&cluster.servers[0])])
+            .args(["status", "--wait", "-s", &name(&cluster[0])])
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn()
             .expect("larder");
         let mut reasons = BufReader::new(waiting.stderr.take().expect("a pipe")).lines();
         let reason = reasons.next().expect("a reason").expect("text");
-        cluster.resume(index);
+        cluster[index].start_unready(&[]);
         assert!(reason.ends_with("does not answer"), "{reason}");
         assert!(waiting.wait().expect("an exit code").success());
     }
-    for (index, server) in cluster.servers.iter().enumerate() {
+    for (index, server) in cluster.hosts.iter().enumerate() {
         assert!(wait_until(|| readiness(server) == "ready"));
         for key in cluster.keys_of(index) {
             assert_eq!(value(server, &key).as_deref(), Some("1"), "{key}");
@@ -44,17 +44,17 @@ fn restarts_that_follow_only_status_wait_lose_nothing() {
 
 #[test]
 fn no_node_may_restart_while_one_lacks_the_rule() {
-    let mut cluster = Cluster::start(3, &[RULE]);
-    let first = name(&cluster.servers[0]);
+    let mut cluster = Cluster::replicated(3, &[RULE]);
+    let first = name(&cluster[0]);
     let nodes = larder_json(&first, &["status", "--wait"]);
     assert_eq!(column(&nodes, "restart"), ["yes"; 3]);
     assert_eq!(column(&nodes, "replication"), ["current"; 3]);
-    cluster.stop(2, Signal::KILL);
-    cluster.flags.clear();
-    cluster.resume(2);
+    cluster[2].stop(Signal::KILL);
+    cluster[2].remove_flag(RULE);
+    cluster[2].start_unready(&[]);
     let mut nodes = serde_json::Value::Null;
     assert!(wait_until(|| {
-        nodes = status(&name(&cluster.servers[2]), &[]).0;
+        nodes = status(&name(&cluster[2]), &[]).0;
         column(&nodes, "replication")[0] == "other-settings"
     }));
     assert_eq!(column(&nodes, "restart"), ["no"; 3]);
@@ -65,12 +65,9 @@ fn no_node_may_restart_while_one_lacks_the_rule() {
 
 /// Two nodes of 16 MiB, of which the second has these options too.
 fn with_peer(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::start(2, &[RULE, "-m16", "-ono_compress"]);
-    cluster.stop(1, Signal::KILL);
-    cluster
-        .flags
-        .extend(flags.iter().map(|it| (*it).to_owned()));
-    cluster.resume(1);
+    let mut cluster = Cluster::replicated(2, &[RULE, "-m16", "-ono_compress"]);
+    cluster[1].stop(Signal::KILL);
+    cluster[1].start_unready(flags);
     cluster.await_current();
     cluster
 }
@@ -84,7 +81,7 @@ fn flood(server: &Server) {
 }
 
 fn store_sessions(cluster: &Cluster) {
-    let mut client = cluster.servers[0].connect();
+    let mut client = cluster[0].connect();
     for key in cluster.keys_of(0) {
         set(&mut client, &key, &"v".repeat(50_000));
     }
@@ -94,7 +91,7 @@ fn store_sessions(cluster: &Cluster) {
 /// Only the first node is at risk, and `--wait` does not wait for that to change.
 #[track_caller]
 fn assert_first_node_stays(cluster: &Cluster, answer: &str, reason: &str) {
-    let first = name(&cluster.servers[0]);
+    let first = name(&cluster[0]);
     larder_fails(&first, &["status", "--wait"], 1, reason);
     assert_eq!(column(&status(&first, &[]).0, "restart"), [answer, "yes"]);
 }
@@ -110,17 +107,17 @@ fn a_node_may_not_restart_if_a_smaller_peer_has_evicted_its_replicas() {
 fn a_node_may_restart_again_once_its_evicted_replicas_have_been_replaced() {
     let cluster = with_peer(&[]);
     store_sessions(&cluster);
-    flood(&cluster.servers[1]);
+    flood(&cluster[1]);
     assert_first_node_stays(&cluster, "no", "have no replica");
     store_sessions(&cluster);
-    let nodes = larder_json(&name(&cluster.servers[0]), &["status", "--wait"]);
+    let nodes = larder_json(&name(&cluster[0]), &["status", "--wait"]);
     assert_eq!(column(&nodes, "restart"), ["yes"; 2]);
 }
 
 #[test]
 fn a_node_may_not_restart_if_a_peer_has_refused_its_replicas() {
     let cluster = with_peer(&["-M"]);
-    flood(&cluster.servers[1]);
+    flood(&cluster[1]);
     store_sessions(&cluster);
     assert_first_node_stays(&cluster, "no", "have no replica");
 }
@@ -134,22 +131,20 @@ fn a_node_may_not_restart_if_a_peer_has_a_lower_item_size_limit() {
 fn a_node_may_not_restart_if_its_replicas_may_be_on_flash() {
     let cluster = with_peer(&["-oext_page_size=2,ext_item_age=1,ext_path=FOLDER/flash:32m"]);
     store_sessions(&cluster);
-    (cluster.servers[1].connect()).await_stat("extstore_objects_used", |count| count > 0);
+    (cluster[1].connect()).await_stat("extstore_objects_used", |count| count > 0);
     assert_first_node_stays(&cluster, "unknown", "has items on flash");
 }
 
 #[test]
 fn wait_lists_as_many_keys_as_it_needs() {
     let cluster = with_peer(&[]);
-    flood(&cluster.servers[1]);
+    flood(&cluster[1]);
     let requests: String = (0..100_000)
         .map(|number| format!("ms page:{number} 1 q\r\nv\r\n"))
         .collect();
-    cluster.servers[0]
-        .connect()
-        .ask(requests + "mn\r\n", "MN\r\n");
+    cluster[0].connect().ask(requests + "mn\r\n", "MN\r\n");
     let words = ["status", "--wait", "--timeout=1"];
-    let nodes = larder_json(&name(&cluster.servers[0]), &words);
+    let nodes = larder_json(&name(&cluster[0]), &words);
     assert_eq!(column(&nodes, "restart"), ["yes"; 2]);
 }
 
@@ -162,8 +157,8 @@ fn a_node_with_rules_but_no_node_list_may_not_restart() {
 
 #[test]
 fn a_replica_has_no_row_among_the_big_keys_and_is_declared_among_the_prefixes() {
-    let cluster = Cluster::start(2, &[RULE]);
-    let first = name(&cluster.servers[0]);
+    let cluster = Cluster::replicated(2, &[RULE]);
+    let first = name(&cluster[0]);
     let key = &cluster.keys_of(0)[0];
     larder_ok(&first, &["set", key, "1"]);
     cluster.await_current();

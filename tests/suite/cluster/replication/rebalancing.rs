@@ -1,16 +1,15 @@
 //! The commands of `larder` that move items, while a node is down or has just been replaced.
 
-use larder::cluster::NodeList;
 use larder::cluster::placement::{Client as HashingScheme, Placement};
 use rustix::process::Signal;
 
 use super::keys::Keys;
-use super::nodes::{Cluster, link_states};
 use crate::cluster::rebalance::{RunningChange, await_nodes, count, name, node};
-use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_ok};
+use crate::support::cluster::link_states;
+use crate::support::host::STATE;
 use crate::support::process::wait_until;
-use crate::support::server::free_port;
+use crate::support::{Cluster, Host, Server, fresh_address};
 
 const DALLI_RULE: &str = "--copies=s:=dalli";
 
@@ -27,7 +26,7 @@ const fn dalli_keys(start: usize, end: usize) -> Keys {
 }
 
 fn start_filled(count: usize, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::start(count, &[&[DALLI_RULE], flags].concat());
+    let cluster = Cluster::replicated(count, &[&[DALLI_RULE], flags].concat());
     dalli_keys(0, 600).write(&cluster, "1");
     cluster.await_current();
     cluster
@@ -35,7 +34,7 @@ fn start_filled(count: usize, flags: &[&str]) -> Cluster {
 
 /// Kills a node, and lets clients delete and rewrite sessions without it.
 fn fail(cluster: &mut Cluster, index: usize) {
-    cluster.stop(index, Signal::KILL);
+    cluster[index].stop(Signal::KILL);
     LOGGED_OUT.delete(cluster);
     REWRITTEN.write(cluster, "2");
 }
@@ -52,16 +51,10 @@ fn rebalance<'w>(words: &[&'w str]) -> Vec<&'w str> {
 }
 
 /// Makes the test's client follow a rebalance.
-fn adopt_new_list(cluster: &mut Cluster, removed: usize, added: Option<Server>) {
-    cluster.servers.remove(removed);
-    cluster.servers.extend(added);
-    cluster
-        .servers
-        .sort_by_key(|server| server.address().port());
-    cluster.stopped.clear();
-    let nodes = cluster.servers.iter().map(|server| node(server).parse());
-    let nodes = nodes.collect::<Result<_, _>>().expect("nodes");
-    cluster.list = NodeList::new(1, nodes).expect("a list");
+fn adopt_new_list(cluster: &mut Cluster, removed: usize, added: Option<Host>) {
+    cluster.hosts.remove(removed);
+    cluster.hosts.extend(added);
+    cluster.hosts.sort_by_key(|host| host.port);
 }
 
 /// The number of sessions in the archive of a dump.
@@ -74,14 +67,14 @@ fn leave_keeps_the_sessions_of_a_failed_node() {
     larder_test_support::long_running!();
     let mut cluster = start_filled(3, &["-m8", "-eFILES.memory"]);
     fail(&mut cluster, 2);
-    let failed = name(&cluster.servers[2]);
-    larder_ok(&name(&cluster.servers[0]), &rebalance(&["leave", &failed]));
+    let failed = name(&cluster[2]);
+    larder_ok(&name(&cluster[0]), &rebalance(&["leave", &failed]));
     adopt_new_list(&mut cluster, 2, None);
     expect_sessions(&cluster);
 
     // A restart drops replicas, so only ordinary items survive this.
-    (0..2).for_each(|index| cluster.stop(index, Signal::TERM));
-    (0..2).for_each(|index| cluster.resume(index));
+    (0..2).for_each(|index| cluster[index].stop(Signal::TERM));
+    (0..2).for_each(|index| cluster[index].start_unready(&[]));
     cluster.await_current();
     expect_sessions(&cluster);
 }
@@ -90,12 +83,12 @@ fn leave_keeps_the_sessions_of_a_failed_node() {
 fn the_last_node_keeps_the_sessions_of_a_failed_one() {
     let mut cluster = start_filled(2, &[]);
     fail(&mut cluster, 1);
-    let failed = name(&cluster.servers[1]);
-    larder_ok(&name(&cluster.servers[0]), &rebalance(&["leave", &failed]));
+    let failed = name(&cluster[1]);
+    larder_ok(&name(&cluster[0]), &rebalance(&["leave", &failed]));
     adopt_new_list(&mut cluster, 1, None);
     expect_sessions(&cluster);
     let replica_count = || {
-        cluster.servers[0]
+        cluster[0]
             .connect()
             .find_stat("stats cluster", "copies_replicas")
     };
@@ -108,9 +101,9 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
     larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     fail(&mut cluster, 2);
-    let first = name(&cluster.servers[0]);
-    let failed = name(&cluster.servers[2]);
-    let new = cluster.launch_unlisted();
+    let first = name(&cluster[0]);
+    let failed = name(&cluster[2]);
+    let new = cluster.start_unlisted();
     let entry = node(&new);
     // The command waits for this field to change.
     let paused = new.connect().find_stat("stats cluster", "copies_paused");
@@ -119,7 +112,7 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
         &first,
         &rebalance(&["join", &entry]),
         1,
-        &format!("{} does not answer", node(&cluster.servers[2])),
+        &format!("{} does not answer", node(&cluster[2])),
     );
     larder_ok(&first, &rebalance(&["replace", &failed, &entry]));
     adopt_new_list(&mut cluster, 2, Some(new));
@@ -128,29 +121,29 @@ fn replace_migrates_the_sessions_of_a_failed_node() {
 
 /// Three nodes whose keys have the value 1. The last one is stopped, and has saved its items.
 fn start_with_stopped_node() -> Cluster {
-    let mut cluster = Cluster::start(3, &["--copies=s:=gomemcache", "-m8", "-eFILES.memory"]);
+    let mut cluster = Cluster::replicated(3, &["--copies=s:=gomemcache", "-m8", "-eFILES.memory"]);
     cluster.fill("1");
     cluster.await_current();
-    cluster.stop(2, Signal::TERM);
+    cluster[2].stop(Signal::TERM);
     cluster
 }
 
 /// Writes the keys of the last node where clients with the old list fail over to.
 fn write_on_failover_nodes(cluster: &Cluster, value: &str) {
-    let placement = Placement::new(HashingScheme::Gomemcache, cluster.list.nodes(), &[]);
+    let placement = Placement::new(HashingScheme::Gomemcache, cluster.node_list().nodes(), &[]);
     for key in cluster.keys_of(2) {
         let failover = placement.next(key.as_bytes(), 2).expect("a node");
         let request = format!("ms {key} {}\r\n{value}\r\n", value.len());
-        cluster.servers[failover].connect().ask(request, "HD\r\n");
+        cluster[failover].connect().ask(request, "HD\r\n");
     }
 }
 
 /// Returns when the new list is published. The command then keeps forwarding writes.
 fn begin_removing_stopped_node(cluster: &Cluster) -> RunningChange {
-    let failed = name(&cluster.servers[2]);
+    let failed = name(&cluster[2]);
     let leave = ["leave", &failed, "--placement=gomemcache", "--refresh=600"];
-    let change = RunningChange::start(&cluster.servers[0], &leave);
-    await_nodes(&cluster.servers[0], 2);
+    let change = RunningChange::start(&cluster[0], &leave);
+    await_nodes(&cluster[0], 2);
     change
 }
 
@@ -166,11 +159,15 @@ fn a_failed_node_that_returns_while_it_is_removed_is_closed_and_sets_no_counter_
         let reply = server.connect().command(&format!("incr {} 1", keys[0]));
         reply.starts_with("SERVER_ERROR the key is moving") && count(server, &keys) == 0
     };
-    cluster.resume(2);
-    let was_closed = wait_until(|| is_closed(&cluster.servers[2]));
+    cluster[2].start_unready(&[]);
+    let was_closed = wait_until(|| is_closed(&cluster[2]));
 
-    let placement = Placement::new(HashingScheme::Gomemcache, &cluster.list.nodes()[..2], &[]);
-    let mut clients = [0, 1].map(|index| cluster.servers[index].connect());
+    let placement = Placement::new(
+        HashingScheme::Gomemcache,
+        &cluster.node_list().nodes()[..2],
+        &[],
+    );
+    let mut clients = [0, 1].map(|index| cluster[index].connect());
     let increment = |key: &String| {
         let owner = placement.owner(key.as_bytes()).expect("a node");
         clients[owner].command(&format!("incr {key} 1"))
@@ -182,24 +179,23 @@ fn a_failed_node_that_returns_while_it_is_removed_is_closed_and_sets_no_counter_
     assert_eq!(counters, vec!["1001"; keys.len()]);
 
     // It stays closed across another restart, without the command.
-    cluster.stop(2, Signal::TERM);
-    cluster.resume(2);
-    assert!(is_closed(&cluster.servers[2]), "{}", cluster.logs());
+    cluster[2].restart(&[]);
+    assert!(is_closed(&cluster[2]), "{}", cluster.logs());
 }
 
 #[test]
 fn join_asks_for_the_hashing_scheme_before_it_pauses_replication() {
     larder_test_support::long_running!();
-    let cluster = Cluster::start(2, &[DALLI_RULE]);
+    let cluster = Cluster::replicated(2, &[DALLI_RULE]);
     // Too few keys to show the scheme.
     dalli_keys(0, 10).write(&cluster, "1");
     cluster.await_current();
-    let first = name(&cluster.servers[0]);
-    let new = cluster.launch_unlisted();
+    let first = name(&cluster[0]);
+    let new = cluster.start_unlisted();
     let entry = node(&new);
     let join = ["cluster", "join", &entry, "--refresh=0.1"];
     larder_fails(&first, &join, 1, "name the clients with --placement");
-    let mut client = cluster.servers[0].connect();
+    let mut client = cluster[0].connect();
     let paused = client.find_stat("stats cluster", "copies_paused");
     assert_eq!(paused.as_deref(), Some("0"));
     larder_ok(&first, &rebalance(&["join", &entry]));
@@ -210,7 +206,7 @@ fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
     larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     cluster.replace_host(2);
-    let first = name(&cluster.servers[0]);
+    let first = name(&cluster[0]);
     let clean = ["cluster", "clean", "--placement=dalli"];
     larder_fails(&first, &clean, 1, "serves another node list");
     let dump = larder(&first, &["--cluster", "--placement=dalli", "dump"], b"");
@@ -218,9 +214,9 @@ fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
     assert!(errors.contains("has not recovered its items"), "{errors}");
 
     // Clients reach the new host before it has its list.
-    cluster.stopped.clear();
+    cluster[2].is_up = true;
     use_before_join(&cluster);
-    larder_ok(&first, &rebalance(&["join", &node(&cluster.servers[2])]));
+    larder_ok(&first, &rebalance(&["join", &node(&cluster[2])]));
     cluster.await_current();
     expect_sessions(&cluster);
 }
@@ -229,28 +225,21 @@ fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
 fn join_of_a_replacement_host_with_another_address_keeps_what_clients_did_there() {
     larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
-    cluster.stop(2, Signal::KILL);
-    let port = cluster.list.nodes()[2].port();
-    let ip = crate::cluster::fresh_address();
-    let entry = format!("127.0.0.1|{ip}|{port}");
-    // The test's client connects to 127.0.0.1, where the old port must stay closed.
-    cluster.servers[2] = Server::start_unready(&[
-        &format!("-l127.0.0.1:{},{ip}:{port}", free_port()),
-        &format!("--advertise={entry}"),
-        "--cluster-state=FOLDER/state",
-        "-t1",
-        DALLI_RULE,
-    ]);
-    cluster.stopped.clear();
+    cluster[2].stop(Signal::KILL);
+    let mut new = Host::new(&["--advertise=ENTRY", STATE, "-t1", DALLI_RULE]);
+    (new.ip, new.port) = (fresh_address(), cluster[2].port);
+    new.start_unready(&[]);
+    let entry = new.entry();
+    cluster[2] = new;
     use_before_join(&cluster);
-    larder_ok(&name(&cluster.servers[0]), &rebalance(&["join", &entry]));
+    larder_ok(&name(&cluster[0]), &rebalance(&["join", &entry]));
     cluster.await_current();
     expect_sessions(&cluster);
 }
 
 /// Deletes and rewrites sessions, of which an empty node has none.
 fn use_before_join(cluster: &Cluster) {
-    for (server, keys) in cluster.servers.iter().zip(LOGGED_OUT.by_node(cluster)) {
+    for (server, keys) in cluster.hosts.iter().zip(LOGGED_OUT.by_node(cluster)) {
         let mut client = server.connect();
         for key in keys {
             client.command(&format!("delete {key}"));
@@ -263,7 +252,7 @@ fn use_before_join(cluster: &Cluster) {
 fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
     larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
-    let first = name(&cluster.servers[0]);
+    let first = name(&cluster[0]);
     // On a busy machine, a node can take a peer for unreachable, and then lists its replicas.
     let key_count = || {
         larder_ok(&first, &["--cluster", "keys", "--prefix=s:"])
@@ -274,7 +263,7 @@ fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
 
     fail(&mut cluster, 2);
     // A node lists the replicas once it has noticed the failure.
-    for server in &cluster.servers[..2] {
+    for server in &cluster.hosts[..2] {
         assert!(wait_until(|| link_states(server)
             .iter()
             .any(|(state, _)| state == "apart")));
@@ -292,7 +281,7 @@ fn a_dump_does_not_report_the_writes_of_a_failover_as_left_out() {
     cluster.resume_until_ready(2);
     cluster.await_current();
     let words = ["--cluster", "--placement=dalli", "dump"];
-    let dump = larder(&name(&cluster.servers[0]), &words, b"");
+    let dump = larder(&name(&cluster[0]), &words, b"");
     assert_eq!(archived_count(&dump.stdout), 500);
     let errors = String::from_utf8_lossy(&dump.stderr);
     assert!(!errors.contains("left out"), "{errors}");
@@ -302,7 +291,7 @@ fn a_dump_does_not_report_the_writes_of_a_failover_as_left_out() {
 fn a_load_into_one_node_brings_back_no_session_of_another() {
     larder_test_support::long_running!();
     let cluster = start_filled(3, &[]);
-    let first = name(&cluster.servers[0]);
+    let first = name(&cluster[0]);
     // The archive of a node also has other keys if it was made during a failover, or by release 0.5.0.
     let archive = larder(&first, &["--cluster", "--placement=dalli", "dump"], b"").stdout;
     assert_eq!(archived_count(&archive), 600);

@@ -9,12 +9,11 @@ use super::clients::Sessions;
 use super::names::NamedPair;
 use crate::admin::{admin_address, get};
 use crate::cli_status::{column, status};
-use crate::cluster::fresh_address;
 use crate::support::cli::larder;
 use crate::support::process::{test_timeout_s, wait_until};
 use crate::support::server::free_port;
 use crate::support::third_party::{needs, python};
-use crate::support::{Client, Server, path_text};
+use crate::support::{Client, Server, fresh_address, path_text};
 
 const SESSION_COUNT: usize = 200;
 

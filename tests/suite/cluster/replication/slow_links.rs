@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::nodes::{Cluster, has_timed_out, readiness};
-use super::proxy::Network;
+use super::nodes::{has_timed_out, readiness};
 use super::{RULE, set, value};
+use crate::support::Cluster;
 use crate::support::process::wait_until;
+use crate::support::proxy::Network;
 use crate::support::supervisor::Supervisor;
 
 /// The largest value takes longer than the initial timeout of a batch.
@@ -19,25 +20,25 @@ const SLOW_NETWORK: Network = Network {
 #[test]
 fn the_largest_value_crosses_a_slow_link() {
     larder_test_support::long_running!();
-    let cluster = Cluster::start_over(SLOW_NETWORK, 2, &[RULE, "-I2m"]);
+    let cluster = Cluster::replicated_over(SLOW_NETWORK, 2, &[RULE, "-I2m"]);
     let key = &cluster.keys_of(0)[0];
     let large = "x".repeat(1 << 20);
-    set(&mut cluster.servers[0].connect(), key, &large);
+    set(&mut cluster[0].connect(), key, &large);
     cluster.await_current();
-    assert!(value(&cluster.servers[1], key) == Some(large));
+    assert!(value(&cluster[1], key) == Some(large));
 }
 
 #[test]
 fn a_recovering_node_holds_requests_for_its_keys_and_answers_others_at_once() {
     larder_test_support::long_running!();
-    let mut cluster = Cluster::start_over(SLOW_NETWORK, 2, &[RULE]);
+    let mut cluster = Cluster::replicated_over(SLOW_NETWORK, 2, &[RULE]);
     let keys = cluster.fill("1");
     // On a busy machine, the recovery can end before the requests arrive, or the peer can time out. Then try again.
     let was_observed = wait_until(|| {
         cluster.await_current();
-        cluster.stop(0, Signal::KILL);
-        cluster.resume(0);
-        let server = &cluster.servers[0];
+        cluster[0].stop(Signal::KILL);
+        cluster[0].start_unready(&[]);
+        let server = &cluster[0];
         let mut held = server.connect();
         held.send(format!("mg {} v\r\n", keys[0]));
         // This client gives up, so it may have stored a newer value on the peer.
@@ -66,14 +67,14 @@ fn a_recovering_node_holds_requests_for_its_keys_and_answers_others_at_once() {
 #[test]
 fn the_service_manager_waits_for_the_resync_and_for_the_handover() {
     larder_test_support::long_running!();
-    let mut cluster = Cluster::start_over(SLOW_NETWORK, 2, &[RULE]);
+    let mut cluster = Cluster::replicated_over(SLOW_NETWORK, 2, &[RULE]);
     let supervisor = Supervisor::new();
-    cluster.environment = vec![
+    cluster[0].environment = vec![
         ("NOTIFY_SOCKET", supervisor.path("notify")),
         ("WATCHDOG_USEC", "1000000".to_owned()),
     ];
-    cluster.stop(0, Signal::KILL);
-    cluster.resume(0);
+    cluster[0].stop(Signal::KILL);
+    cluster[0].start_unready(&[]);
     let notifications = std::iter::repeat_with(|| supervisor.notification());
     let before_ready: String = notifications
         .take_while(|text| !text.starts_with("READY=1"))
@@ -82,12 +83,12 @@ fn the_service_manager_waits_for_the_resync_and_for_the_handover() {
         before_ready.contains("EXTEND_TIMEOUT_USEC=60000000\nSTATUS=Resyncing items from peers"),
         "{before_ready}"
     );
-    assert_eq!(readiness(&cluster.servers[0]), "ready");
+    assert_eq!(readiness(&cluster[0]), "ready");
 
     // The link needs more than half a minute for these values.
     let large = "x".repeat(500_000);
     cluster.await_current();
-    let server = &cluster.servers[0];
+    let server = &cluster[0];
     let mut client = server.connect();
     for key in &cluster.keys_of(0)[..70] {
         set(&mut client, key, &large);
@@ -104,5 +105,5 @@ fn the_service_manager_waits_for_the_resync_and_for_the_handover() {
         }
         has_skipped
     }));
-    assert!(cluster.servers[0].await_exit().success());
+    assert!(cluster[0].await_exit().success());
 }

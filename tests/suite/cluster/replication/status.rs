@@ -2,13 +2,12 @@
 
 use rustix::process::Signal;
 
-use super::nodes::Cluster;
 use super::{RULE, set, value};
 use crate::admin::{admin_address, get, scrape};
 use crate::cluster::rebalance::{count, name};
-use crate::support::Server;
 use crate::support::cli::{larder, larder_ok};
 use crate::support::process::{thread_count, wait_until};
+use crate::support::{Cluster, Server};
 
 /// Waits until doctor, the page and a metric show a problem.
 #[track_caller]
@@ -34,7 +33,7 @@ fn fill_until_reported(cluster: &Cluster, value: &str, words: &str) -> Vec<Strin
     let mut text = String::new();
     let is_reported = wait_until(|| {
         keys = cluster.fill(value);
-        let output = larder(&name(&cluster.servers[0]), &["doctor"], b"");
+        let output = larder(&name(&cluster[0]), &["doctor"], b"");
         text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.contains(words)
     });
@@ -45,42 +44,37 @@ fn fill_until_reported(cluster: &Cluster, value: &str, words: &str) -> Vec<Strin
 #[test]
 fn a_lost_node_and_one_without_copies_are_reported() {
     larder_test_support::long_running!();
-    let mut cluster = Cluster::start(2, &[RULE]);
+    let mut cluster = Cluster::replicated(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
-    let table = larder_ok(&name(&cluster.servers[0]), &["cluster", "nodes"]);
+    let table = larder_ok(&name(&cluster[0]), &["cluster", "nodes"]);
     assert!(
         table.contains("COPIES") && table.contains("current"),
         "{table}"
     );
-    cluster.stop(1, Signal::KILL);
-    set(&mut cluster.servers[0].connect(), &keys[0], "2");
+    cluster[1].stop(Signal::KILL);
+    set(&mut cluster[0].connect(), &keys[0], "2");
     let clean = ["cluster", "clean", "--placement", "gomemcache"];
-    larder_ok(&name(&cluster.servers[0]), &clean);
+    larder_ok(&name(&cluster[0]), &clean);
     // It keeps the replicas of the node that is down.
     let all = [keys, cluster.keys_of(1)].concat();
-    assert_eq!(count(&cluster.servers[0], &all), 200);
+    assert_eq!(count(&cluster[0], &all), 200);
     let metric = "larder_copies_behind_seconds";
-    await_report(&cluster.servers[0], ", with 1 changes pending", metric, 5.0);
-    cluster.flags.clear();
-    cluster.resume(1);
-    await_report(
-        &cluster.servers[0],
-        "have differed from this node",
-        metric,
-        5.0,
-    );
-    let [with, without] = [0, 1].map(|index| thread_count(cluster.servers[index].pid()));
+    await_report(&cluster[0], ", with 1 changes pending", metric, 5.0);
+    cluster[1].remove_flag(RULE);
+    cluster[1].start_unready(&[]);
+    await_report(&cluster[0], "have differed from this node", metric, 5.0);
+    let [with, without] = [0, 1].map(|index| thread_count(cluster[index].pid()));
     assert_eq!(with - without, 2);
-    assert_eq!(cluster.servers[1].connect().stat("curr_items"), 0);
+    assert_eq!(cluster[1].connect().stat("curr_items"), 0);
 }
 
 #[test]
 fn a_wrong_client_name_is_reported_and_deletes_nothing() {
     larder_test_support::long_running!();
-    let cluster = Cluster::start(3, &["--copies=s:=libmemcached"]);
+    let cluster = Cluster::replicated(3, &["--copies=s:=libmemcached"]);
     let (first, finding) = (
-        &cluster.servers[0],
+        &cluster[0],
         "do not use the hashing scheme that --copies s:=libmemcached names",
     );
     let keys = fill_until_reported(&cluster, "1", finding);
@@ -105,16 +99,15 @@ fn warm_restarts_with_the_corrected_rule_keep_the_items_and_end_the_warning() {
         ),
         ("--copies=t:=gomemcache", "Correct --copies on all nodes"),
     ] {
-        let mut cluster = Cluster::start(2, &[rule, "-m16", "-eFILES.memory"]);
+        let mut cluster = Cluster::replicated(2, &[rule, "-m16", "-eFILES.memory"]);
         let cost = "--copies needs a restart, which keeps the items with keep-memory, but otherwise empties the cache";
         fill_until_reported(&cluster, "1", &format!("{fix}; {cost}"));
-        cluster.flags[0] = RULE.to_owned();
         for index in 0..2 {
-            cluster.stop(index, Signal::TERM);
-            cluster.resume(index);
+            cluster[index].remove_flag(rule);
+            cluster[index].restart(&[RULE]);
         }
         cluster.await_current();
-        for (index, server) in cluster.servers.iter().enumerate() {
+        for (index, server) in cluster.hosts.iter().enumerate() {
             for key in cluster.keys_of(index) {
                 assert_eq!(value(server, &key).as_deref(), Some("1"), "{rule} {key}");
             }
