@@ -13,7 +13,7 @@ use crate::support::packet::opcode::{AUTH, FLUSH, GAT, GET, GETQ, SET, STAT};
 use crate::support::packet::{Packet, Reply};
 use crate::support::process::{test_timeout, wait_until};
 use crate::support::server::run;
-use crate::support::{Authority, Client, Server, path_text, text_file};
+use crate::support::{Authority, Client, Server, path_text, replace_file, text_file};
 
 const DENIED: &str = "CLIENT_ERROR permission denied\r\n";
 const UNAUTHENTICATED: &str = "CLIENT_ERROR unauthenticated\r\n";
@@ -62,7 +62,7 @@ fn fill(client: &mut Client) {
 pub(crate) fn reload(server: &Server, users: &tempfile::NamedTempFile, text: &str) {
     let count = || server.log().matches("users reloaded").count();
     let before = count();
-    std::fs::write(users.path(), text).expect("a file to be written");
+    replace_file(users.path(), text);
     server.signal(Signal::HUP);
     assert!(wait_until(|| count() > before), "{}", server.log());
 }

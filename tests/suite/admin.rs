@@ -12,7 +12,7 @@ use crate::support::process::wait_until;
 use crate::support::server::{Server, free_port, run as run_larderd};
 use crate::support::third_party::{in_path, needs, run};
 use crate::support::values::incompressible;
-use crate::support::{Client, path_text, text_file};
+use crate::support::{Client, path_text, replace_file, text_file};
 
 pub(crate) struct HttpResponse {
     pub(crate) status: u16,
@@ -588,13 +588,13 @@ fn a_token_is_required_except_for_health_and_is_reloaded_on_sighup() {
     assert_eq!(get(address, "/healthz").status, 200);
     assert_eq!(get(address, "/readyz").status, 200);
     assert_eq!(status("/metrics", "first-token-of-all"), 200);
-    std::fs::write(&path, "second-token-of-all\n").expect("a file");
+    replace_file(&path, "second-token-of-all\n");
     server.signal(Signal::HUP);
     assert!(wait_until(
         || status("/metrics", "second-token-of-all") == 200
     ));
     assert_eq!(status("/metrics", "first-token-of-all"), 401);
-    std::fs::write(&path, "short\n").expect("a file");
+    replace_file(&path, "short\n");
     server.signal(Signal::HUP);
     assert!(wait_until(|| server
         .log()

@@ -11,7 +11,7 @@ use crate::support::process::{
     is_root, reserve_descriptors, test_timeout, test_timeout_s, wait_until,
 };
 use crate::support::third_party::{Library, Tunnel, needs};
-use crate::support::{Authority, Client, Server, path_text, server, text_file};
+use crate::support::{Authority, Client, Server, path_text, replace_file, server, text_file};
 
 fn users() -> tempfile::NamedTempFile {
     text_file(
@@ -495,7 +495,7 @@ fn an_anonymous_client_counts_only_for_the_line_that_admitted_it() {
     assert_eq!(stat("open_listener"), Some(format!("*@:{open}")));
     assert!(stat("open_listener_idle_s").is_some());
 
-    std::fs::write(users.path(), rest).expect("a file");
+    replace_file(users.path(), rest);
     server.signal(rustix::process::Signal::HUP);
     assert!(wait_until(
         || stat("open_listener").as_deref() == Some("*@unix")

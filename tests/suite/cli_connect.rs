@@ -299,8 +299,8 @@ fn the_certificate_of_a_node_may_have_its_listed_name_or_its_address() {
     let authority = Authority::new();
     let ca = text(authority.path("ca", "pem"));
     let start = |host| {
-        authority.sign_for_hosts("server", &[host]);
-        Server::start_node(&["-Z", "-o", &authority.words()])
+        authority.sign_for_hosts(host, &[host]);
+        Server::start_node(&["-Z", "-o", &authority.words_of(host)])
     };
     let [first, named, wrong] = ["127.0.0.1", "two.test", "else.test"].map(start);
     let run = |words: &[&str]| {

@@ -10,7 +10,7 @@ use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::wait_until;
 use crate::support::server::run;
 use crate::support::values::incompressible;
-use crate::support::{Client, Server, path_text, text_file};
+use crate::support::{Client, Server, path_text, replace_file, text_file};
 
 const PAGE_COUNT: usize = 1000;
 
@@ -261,10 +261,10 @@ fn assert_acl_stops_compression(acl: &str) {
     assert!(wait_until(|| is_off(1)));
     let mut client = server.connect();
     client.ask("set login 0 0 10\r\napp secret\r\n", "STORED\r\n");
-    std::fs::write(users.path(), all).expect("the file is written");
+    replace_file(users.path(), all);
     server.signal(Signal::HUP);
     store_compressed(&mut client);
-    std::fs::write(users.path(), limited).expect("the file is written");
+    replace_file(users.path(), limited);
     server.signal(Signal::HUP);
     assert!(wait_until(|| is_off(2)));
     store(&mut client);

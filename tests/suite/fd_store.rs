@@ -294,7 +294,6 @@ fn a_stored_listener_is_closed_when_its_option_is_removed() {
 fn a_stored_listener_uses_the_current_tls_and_protocol_settings() {
     needs!("python3");
     let authority = Authority::new();
-    authority.sign("server");
     let mut manager = FixedPortManager::new();
     manager.start(&["--keep-listeners"]).shut_down();
     let mut plain = manager.connect();

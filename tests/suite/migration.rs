@@ -10,7 +10,7 @@ use crate::support::process::wait_until;
 use crate::support::random::SeededRandom;
 use crate::support::server::{free_port, larderd};
 use crate::support::third_party::{needs, run};
-use crate::support::{Client, Server, path_text, text_file};
+use crate::support::{Client, Server, path_text, replace_file, text_file};
 
 /// Values of 600 bytes: older ones that do not compress, and as many newer ones that do.
 fn fill(server: &Server, count: u64) {
@@ -265,7 +265,7 @@ fn clients_get_their_passwords_while_an_open_port_serves_the_others() {
         None
     );
 
-    fs::write(users.path(), hash.1).expect("a file");
+    replace_file(users.path(), hash.1);
     server.signal(Signal::HUP);
     assert!(wait_until(
         || connect().command("mg note") == "CLIENT_ERROR unauthenticated"

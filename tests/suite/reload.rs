@@ -15,7 +15,7 @@ use crate::support::server::{free_port, remove_test_variables, run as run_larder
 use crate::support::supervisor::Supervisor;
 use crate::support::third_party::{root, run};
 use crate::support::tier::skip;
-use crate::support::{Authority, Server, path_text, text_file};
+use crate::support::{Authority, Server, path_text, replace_file, text_file};
 
 fn reload_scripts(unit: &str) -> Vec<String> {
     let text = fs::read_to_string(root().join("packaging").join(unit)).expect("a unit");
@@ -326,7 +326,7 @@ fn credentials_are_reloaded_despite_a_mistake_in_the_settings() {
     let authority = Authority::new();
     let (server, _) = Server::start_with_tls_port(&authority, &flags);
     fs::write(config.path(), "-m many\n").expect("a file");
-    fs::write(users.path(), "new:secret\n").expect("a file");
+    replace_file(users.path(), "new:secret\n");
     // Without a runtime directory, the unit only sends the signal.
     assert!(try_reload(&server, &[]));
     assert!(server.log().contains("reload failed  parts=settings "));

@@ -11,7 +11,7 @@ use crate::support::packet::opcode::{AUTH, GET, LIST, STAT, STEP};
 use crate::support::packet::{Packet, Reply, header};
 use crate::support::process::{Running, is_root, resident_growth, settled_size, wait_until};
 use crate::support::third_party::{self, in_path, needs};
-use crate::support::{Client, Server, path_text, server, text_file};
+use crate::support::{Client, Server, path_text, replace_file, server, text_file};
 
 const SCRAM: &str = "SCRAM-SHA-256";
 
@@ -150,7 +150,7 @@ fn memcached_sasl_pwdb_is_used_and_reloaded() {
     assert!(is_served(&mut user));
 
     let reload = |users_now: &str, line: &str| {
-        std::fs::write(users.path(), users_now).expect("a file to be written");
+        replace_file(users.path(), users_now);
         server.signal(Signal::HUP);
         assert!(
             wait_until(|| server.log().contains(line)),
@@ -310,11 +310,8 @@ fn users_are_reloaded_while_sasl_clients_log_in() {
         let reload = scope.spawn(|| {
             let mut count = 0_u32;
             while !done.load(Ordering::Relaxed) || count < 20 {
-                // Replaced atomically, as editors do.
-                let next = users.path().with_extension("next");
                 let more = "x:y\n".repeat(count as usize % 2);
-                std::fs::write(&next, format!("{more}foo:bar\n")).expect("a file");
-                std::fs::rename(&next, users.path()).expect("a file in its place");
+                replace_file(users.path(), format!("{more}foo:bar\n"));
                 server.signal(Signal::HUP);
                 count += 1;
                 std::thread::yield_now();

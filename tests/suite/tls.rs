@@ -24,7 +24,7 @@ use crate::support::process::{
 };
 use crate::support::server::{Server, free_port, run};
 use crate::support::third_party::{Tunnel, in_path, needs};
-use crate::support::{Authority, Client, path_text};
+use crate::support::{Authority, Client, path_text, replace_file};
 
 type Stream = StreamOwned<ClientConnection, TcpStream>;
 
@@ -264,7 +264,7 @@ fn certificates_are_reloaded_without_closing_connections() {
     ask(&mut old, b"mn\r\n", b"MN\r\n");
     let first = shown(&old);
 
-    authority.sign("server");
+    authority.renew("server");
     ask(&mut old, b"refresh_certs\r\n", b"OK\r\n");
     let mut new = connect(&config, server.address());
     ask(&mut new, b"mn\r\n", b"MN\r\n");
@@ -273,7 +273,7 @@ fn certificates_are_reloaded_without_closing_connections() {
     ask(&mut old, b"mn\r\n", b"MN\r\n");
 
     let good = fs::read(authority.path("server", "key")).unwrap();
-    fs::write(authority.path("server", "key"), "no key").unwrap();
+    replace_file(authority.path("server", "key"), "no key");
     ask(
         &mut old,
         b"refresh_certs\r\n",
@@ -285,8 +285,8 @@ fn certificates_are_reloaded_without_closing_connections() {
     let failures = stat(&mut new, " larder", "tls_refresh_failures");
     assert_eq!(failures.as_deref(), Some("1"));
 
-    fs::write(authority.path("server", "key"), good).unwrap();
-    authority.sign("server");
+    replace_file(authority.path("server", "key"), good);
+    authority.renew("server");
     server.signal(Signal::HUP);
     assert!(wait_until(|| {
         let mut new = connect(&config, server.address());
@@ -662,9 +662,9 @@ fn certificates_are_reloaded_while_clients_connect() {
         while !clients.is_finished() {
             // Every third time the key is invalid, and the old certificate stays.
             if round % 3 == 0 {
-                fs::write(authority.path("server", "key"), "no key").unwrap();
+                replace_file(authority.path("server", "key"), "no key");
             } else {
-                fs::write(authority.path("server", "key"), &key).unwrap();
+                replace_file(authority.path("server", "key"), &key);
             }
             server.signal(Signal::HUP);
             ask(&mut old, b"mn\r\n", b"MN\r\n");
@@ -806,11 +806,11 @@ fn the_admin_listener_supports_tls_and_reloads_certificates() {
     };
     let before = serial();
     assert_eq!(serial(), before);
-    authority.sign("server");
+    authority.renew("server");
     server.signal(Signal::HUP);
     assert!(wait_until(|| serial() != before));
     let before = serial();
-    authority.sign("server");
+    authority.renew("server");
     server.connect().ask("refresh_certs\r\n", "OK\r\n");
     assert_ne!(serial(), before);
 
@@ -826,10 +826,10 @@ fn the_admin_listener_supports_tls_and_reloads_certificates() {
     };
     let before = shown();
     let mut operator = connect(&client, both.address());
-    fs::write(authority.path("server", "key"), "no key").unwrap();
+    replace_file(authority.path("server", "key"), "no key");
     ask(&mut operator, b"refresh_certs\r\n", b"SERVER_ERROR ");
     assert_eq!(shown(), before);
-    authority.sign("server");
+    authority.renew("server");
     let mut operator = connect(&client, both.address());
     ask(&mut operator, b"refresh_certs\r\n", b"OK\r\n");
     let after = shown();

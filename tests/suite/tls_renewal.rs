@@ -23,7 +23,7 @@ use crate::support::cli::{larder_json, larder_ok};
 use crate::support::process::{is_root, test_timeout, wait_until};
 use crate::support::server::free_port;
 use crate::support::tier::skip;
-use crate::support::{Authority, Server, path_text, text_file};
+use crate::support::{Authority, Server, path_text, replace_file, replace_with_copy, text_file};
 use crate::tls::connect;
 use crate::tls_modes::start_pair_with_preferred_tls;
 
@@ -32,7 +32,7 @@ const FAILURE: &str = "cannot load the changed certificates";
 
 fn expiring_in(days: u32) -> Authority {
     let authority = Authority::new();
-    authority.sign_for("server", DAY * days);
+    authority.renew_for("server", DAY * days);
     authority
 }
 
@@ -56,7 +56,7 @@ fn await_renewal(authority: &Authority, address: SocketAddr) {
 fn await_polls() {
     let authority = expiring_in(1);
     let server = Server::start(&["-Z", "-o", &authority.words()]);
-    authority.sign("server");
+    authority.renew("server");
     await_renewal(&authority, server.address());
 }
 
@@ -93,7 +93,7 @@ fn without_auto_reload_changed_files_wait_for_a_reload() {
     let authority = expiring_in(1);
     let old = on_disk(&authority, "server");
     let server = Server::start(&["-Z", "-o", &authority.words(), "--ssl-auto-reload=no"]);
-    authority.sign("server");
+    authority.renew("server");
     await_polls();
     assert_eq!(presented(&authority, server.address()), old);
     server.signal(Signal::HUP);
@@ -103,7 +103,7 @@ fn without_auto_reload_changed_files_wait_for_a_reload() {
 /// Replaces files of `to` with those of `from`.
 fn install(from: &Authority, to: &Authority, files: &[(&str, &str)]) {
     for (name, ending) in files {
-        fs::copy(from.path(name, ending), to.path(name, ending)).unwrap();
+        replace_with_copy(from.path(name, ending), to.path(name, ending));
     }
 }
 
@@ -119,11 +119,11 @@ fn any_valid_change_is_loaded() {
     let authority = Authority::new();
     let words = authority.words();
     let server = Server::start(&["-Z", "-o", &words, "--ssl-verify-mode=1"]);
-    authority.sign_for("server", DAY * 90);
+    authority.renew_for("server", DAY * 90);
     await_renewal(&authority, server.address());
 
     let valid = on_disk(&authority, "server");
-    authority.sign_for("server", Duration::ZERO);
+    authority.renew_for("server", Duration::ZERO);
     await_polls();
     assert_eq!(presented(&authority, server.address()), valid);
     assert!(wait_until(|| server
@@ -139,7 +139,7 @@ fn a_chain_with_an_expired_intermediate_waits() {
     await_polls();
     let chain =
         ["server", "intermediate"].map(|name| fs::read(authority.path(name, "pem")).unwrap());
-    fs::write(authority.path("server", "pem"), chain.concat()).unwrap();
+    replace_file(authority.path("server", "pem"), chain.concat());
     await_polls();
     let mut stream = connect(&authority.client(None), server.address());
     stream.conn.complete_io(&mut stream.sock).unwrap();
@@ -246,7 +246,7 @@ fn an_intermediate_that_expires_first_is_reported_and_renewed() {
     authority.sign_for("intermediate", DAY * 2);
     let chain =
         ["server", "intermediate"].map(|name| fs::read(authority.path(name, "pem")).unwrap());
-    fs::write(authority.path("server", "pem"), chain.concat()).unwrap();
+    replace_file(authority.path("server", "pem"), chain.concat());
     let (server, address) = Server::start_with_tls_port(&authority, &[]);
     let days_left = server
         .connect()
@@ -255,7 +255,7 @@ fn an_intermediate_that_expires_first_is_reported_and_renewed() {
         matches!(days_left.as_deref(), Some("1" | "2")),
         "{days_left:?}"
     );
-    authority.sign_for("server", DAY * 90);
+    authority.renew_for("server", DAY * 90);
     await_renewal(&authority, address);
 }
 
@@ -338,7 +338,7 @@ fn expect_renewed_client_certificate(option: &str, flags: impl FnOnce(SocketAddr
     let server = Server::start_unready(&flags);
     let is_current = || received() == Some(on_disk(&authority, "node"));
     assert!(wait_until(is_current), "{}", server.log());
-    authority.sign("node");
+    authority.renew("node");
     assert!(wait_until(is_current), "{}", server.log());
 }
 
@@ -388,6 +388,6 @@ fn an_open_link_moves_to_a_renewed_client_certificate() {
     assert!(wait_until(|| link().is_some()), "{}", pair[1].log());
     await_polls();
     let before = link();
-    authority.sign("node");
+    authority.renew("node");
     assert!(wait_until(|| link().is_some_and(|id| Some(id) != before)));
 }

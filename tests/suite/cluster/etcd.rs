@@ -13,7 +13,7 @@ use crate::support::host::STATE;
 use crate::support::process::wait_until;
 use crate::support::server::{free_port, run};
 use crate::support::third_party::needs;
-use crate::support::{Authority, Client, Cluster, Etcd, fresh_address};
+use crate::support::{Authority, Client, Cluster, Etcd, fresh_address, replace_with_copy};
 
 /// Hosts named `cache-01.example` and so on. Their servers are not started.
 pub(super) fn on_etcd(etcd: Etcd, count: usize) -> Cluster {
@@ -509,7 +509,7 @@ fn a_node_that_cannot_log_in_or_trust_etcd_logs_the_cause_and_waits() {
     }
 
     // The file is read again with each login, a few seconds after the last one.
-    std::fs::copy(cluster.etcd().password_file(), &password).expect("a password file");
+    replace_with_copy(cluster.etcd().password_file(), &password);
     cluster[2].stop(Signal::KILL);
     cluster[1].await_log("etcd is reachable again");
     cluster.await_list(&[0, 1]);

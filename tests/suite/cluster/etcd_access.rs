@@ -16,7 +16,7 @@ use crate::support::cli::larder_ok;
 use crate::support::process::{Running, wait_until};
 use crate::support::server::{free_port, run};
 use crate::support::third_party::{in_path, needs};
-use crate::support::{Authority, Etcd, Server, fresh_address};
+use crate::support::{Authority, Etcd, Server, fresh_address, replace_with_copy};
 
 /// An etcd member that accepts only clients with a certificate.
 struct GuardedEtcd {
@@ -117,15 +117,17 @@ fn a_client_certificate_is_sent_to_etcd_and_read_again_on_sighup() {
     let etcd = GuardedEtcd::start(Authority::new());
     let [certificate, key] = ["cert", "key"].map(|name| etcd.folder.path().join(name));
     let copy = |authority: &Authority| {
-        authority.sign("client");
         for (file, ending) in [(&certificate, "pem"), (&key, "key")] {
-            std::fs::copy(authority.path("client", ending), file).expect("a file");
+            replace_with_copy(authority.path("client", ending), file);
         }
     };
+    let stranger = Authority::new();
+    stranger.sign("client");
+    etcd.authority.sign("client");
     copy(&etcd.authority);
     let server = etcd.start_larderd(&certificate_flags(&certificate, &key));
     await_log(&server, "new list");
-    copy(&Authority::new());
+    copy(&stranger);
     server.signal(Signal::HUP);
     await_log(&server, "check that it trusts the client certificate");
     copy(&etcd.authority);

@@ -173,7 +173,6 @@ fn a_request_in_progress_is_finished_before_its_connection_passes() {
 fn connections_with_state_of_their_own_are_closed() {
     needs!("python3");
     let authority = Authority::new();
-    authority.sign("server");
     let words = authority.words();
     let users = text_file("user * +@read\nname:secret\nuser name +@all\n");
     let mut flags = vec!["--keep-memory", "--drain-timeout", "0"];
@@ -215,7 +214,6 @@ fn connections_with_state_of_their_own_are_closed() {
 fn a_connection_that_the_new_settings_do_not_admit_is_closed() {
     needs!("python3");
     let authority = Authority::new();
-    authority.sign("server");
     let words = authority.words();
     let mut manager = FixedPortManager::new();
     for flags in [&["--keep-memory", "-Z", "-o", &words][..], &[]] {

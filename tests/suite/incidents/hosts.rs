@@ -173,7 +173,7 @@ fn a_client_certificate_is_announced_until_every_host_has_renewed_it() {
     let series = "larder_tls_client_certificate_not_after_timestamp_seconds{subject=\"CN=shop\"}";
     assert!(metrics.value(series) > 0.0);
 
-    site.authority.sign("shop");
+    site.authority.renew("shop");
     site.use_certificate(2, "shop");
     site.pass_time(1, 700);
     let text = site.await_doctor(|text| !text.contains("one of 2 hosts"));

@@ -1,4 +1,7 @@
 //! A certificate authority for one test, with the files that it signed.
+//!
+//! A running larderd loads a changed certificate by itself. So each name can be signed only once, and a test that
+//! means to replace the files of a name renews it.
 #![allow(
     clippy::unwrap_used,
     reason = "a test that cannot be set up has failed"
@@ -16,9 +19,12 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use super::replace_file;
 use super::third_party::in_path;
 
 const LONG_VALIDITY: Duration = Duration::from_secs(1_000_000_000);
+
+const LOOPBACK: [&str; 2] = ["localhost", "127.0.0.1"];
 
 pub(crate) struct Authority {
     folder: tempfile::TempDir,
@@ -49,19 +55,48 @@ impl Authority {
         authority
     }
 
-    /// Writes `NAME.pem` and `NAME.key` with a new key.
+    /// Creates `NAME.pem` and `NAME.key`, which must not exist yet.
+    #[track_caller]
     pub(crate) fn sign(&self, name: &str) {
         self.sign_for(name, LONG_VALIDITY);
     }
 
     /// [`Self::sign`] with an expiry.
+    #[track_caller]
     pub(crate) fn sign_for(&self, name: &str, duration: Duration) {
-        self.issue(name, &["localhost", "127.0.0.1"], duration);
+        self.assert_unsigned(name);
+        self.issue(name, &LOOPBACK, duration);
     }
 
     /// [`Self::sign`] for other host names or addresses than those of loopback.
+    #[track_caller]
     pub(crate) fn sign_for_hosts(&self, name: &str, hosts: &[&str]) {
+        self.assert_unsigned(name);
         self.issue(name, hosts, LONG_VALIDITY);
+    }
+
+    /// Replaces `NAME.pem` and `NAME.key`, also for all servers that already use them.
+    pub(crate) fn renew(&self, name: &str) {
+        self.renew_for(name, LONG_VALIDITY);
+    }
+
+    /// [`Self::renew`] with an expiry.
+    pub(crate) fn renew_for(&self, name: &str, duration: Duration) {
+        self.issue(name, &LOOPBACK, duration);
+    }
+
+    /// [`Self::renew`] for other host names or addresses than those of loopback.
+    pub(crate) fn renew_for_hosts(&self, name: &str, hosts: &[&str]) {
+        self.issue(name, hosts, LONG_VALIDITY);
+    }
+
+    #[track_caller]
+    fn assert_unsigned(&self, name: &str) {
+        let is_signed = self.path(name, "pem").exists();
+        assert!(
+            !is_signed,
+            "`{name}` exists: choose another name, or renew it"
+        );
     }
 
     fn issue(&self, name: &str, hosts: &[&str], duration: Duration) {
@@ -72,8 +107,8 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.not_after = (SystemTime::now() + duration).into();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        fs::write(self.path(name, "pem"), certificate.pem()).unwrap();
-        fs::write(self.path(name, "key"), key.serialize_pem()).unwrap();
+        replace_file(self.path(name, "pem"), certificate.pem());
+        replace_file(self.path(name, "key"), key.serialize_pem());
     }
 
     /// Writes `NAME.pem` and `NAME.key` with the default of OpenSSL: a certificate that signed itself. Adds it to
@@ -101,10 +136,15 @@ impl Authority {
 
     /// Value of `-o` with the files of the server.
     pub(crate) fn words(&self) -> String {
+        self.words_of("server")
+    }
+
+    /// [`Self::words`] with the files of another name.
+    pub(crate) fn words_of(&self, name: &str) -> String {
         format!(
             "ssl_chain_cert={},ssl_key={},ssl_ca_cert={}",
-            self.path("server", "pem").display(),
-            self.path("server", "key").display(),
+            self.path(name, "pem").display(),
+            self.path(name, "key").display(),
             self.path("ca", "pem").display()
         )
     }

@@ -55,6 +55,13 @@ pub(crate) fn replace_file(path: impl AsRef<Path>, contents: impl AsRef<[u8]>) {
     std::fs::rename(draft, path).expect("a file to be replaced");
 }
 
+/// [`replace_file`] with the contents and the mode of another file.
+pub(crate) fn replace_with_copy(from: impl AsRef<Path>, to: impl AsRef<Path>) {
+    let draft = to.as_ref().with_added_extension("draft");
+    std::fs::copy(from, &draft).expect("a file to be copied");
+    std::fs::rename(draft, to).expect("a file to be replaced");
+}
+
 pub(crate) fn path_text(path: &Path) -> &str {
     path.to_str().expect("a UTF-8 path")
 }

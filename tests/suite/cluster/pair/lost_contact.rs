@@ -158,7 +158,7 @@ fn a_primary_that_rejects_the_certificate_of_the_standby_stays_unready_until_it_
     start_all(&mut pair, SESSIONS);
     let [primary, standby] = Role::BOTH.map(|role| pair.host_name(role));
     let renew_for = |pair: &Pair, hosts: &[&str]| {
-        authority.sign_for_hosts("server", hosts);
+        authority.renew_for_hosts("server", hosts);
         let mut standby = pair.connect(Role::Standby);
         standby.ask("refresh_certs\r\n", "OK\r\n");
     };

@@ -215,7 +215,7 @@ impl Pair {
         let names = Role::BOTH.map(|role| self.host_name(role));
         let mut hosts: Vec<_> = hosts.iter().chain(&names).map(String::as_str).collect();
         hosts.push("127.0.0.1");
-        authority.sign_for_hosts("server", &hosts);
+        authority.renew_for_hosts("server", &hosts);
         let users = authority.path("users", "txt");
         std::fs::write(&users, USERS).expect("a file");
         let password = authority.path("password", "txt");

@@ -4,7 +4,7 @@ use rustix::process::Signal;
 
 use crate::cluster::pair::{Pair, Role};
 use crate::support::process::wait_until;
-use crate::support::{Client, Server, path_text, server, text_file};
+use crate::support::{Client, Server, path_text, replace_file, server, text_file};
 
 #[track_caller]
 fn reload_until_logged(server: &Server, text: &str) {
@@ -25,7 +25,7 @@ fn has_client(operator: &mut Client, user: &str) -> bool {
 fn a_reload_moves_the_link_to_a_new_user_once_the_peer_accepts_it() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
-    let write = |name: &str, text: &str| std::fs::write(path(name), text).expect("a file");
+    let write = |name: &str, text: &str| replace_file(path(name), text);
     let configure = |user: &str| {
         let text = format!(
             "replication-user {user}\nreplication-password-file {}\n",
@@ -80,11 +80,10 @@ fn an_anonymous_line_that_stops_replication_is_named_and_no_password_is_stored()
         path_text(users.path()),
     ];
     let write = |line: &str| {
-        std::fs::write(
+        replace_file(
             users.path(),
             format!("node:s3cret\nuser node +@all\n{line}\n"),
         )
-        .expect("a file")
     };
     let [port, peer_port] = [(); 2].map(|()| server::free_port());
     let pair = format!("--pair=127.0.0.1:{port},127.0.0.1:{peer_port}");

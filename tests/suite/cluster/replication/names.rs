@@ -7,7 +7,7 @@ use super::refusals::{ask, await_refusal};
 use super::set;
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
-use crate::support::{Client, Server, fresh_address, path_text};
+use crate::support::{Client, Server, fresh_address, path_text, replace_file};
 
 /// Longer than any test.
 const HANG_S: u32 = 100_000;
@@ -38,10 +38,9 @@ impl NamedPair {
     }
 
     pub(super) fn resolve(&self, delay_s: u32, address: Option<Ipv4Addr>) {
-        let [draft, answer] = ["draft", "answer"].map(|name| self.directory.path().join(name));
+        let answer = self.directory.path().join("answer");
         let address = address.map(|it| it.to_string()).unwrap_or_default();
-        std::fs::write(&draft, format!("{delay_s} {address}")).expect("a file");
-        std::fs::rename(draft, answer).expect("a file");
+        replace_file(answer, format!("{delay_s} {address}"));
     }
 
     fn start(&self, name: &str, address: Ipv4Addr, port: u16) -> Server {

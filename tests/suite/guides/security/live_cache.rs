@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use super::{Host, PEERS_STEP, TUTORIAL, section, shell_block};
 use crate::cluster::replication::clients::Sessions;
-use crate::support::Client;
 use crate::support::code_block::CodeBlock;
 use crate::support::process::{test_timeout, wait_until};
 use crate::support::server::free_port;
 use crate::support::third_party::{needs, python};
+use crate::support::{Client, replace_with_copy};
 
 const PERSISTENCE: &str = "snapshot /etc/larder/snapshot";
 const PAIR: &str = "pair 127.0.0.2,127.0.0.3";
@@ -196,7 +196,7 @@ impl Cache {
             host.follow(&blocks);
             for file in files {
                 let [from, to] = [self.first(), host].map(|it| it.directory.path().join(file));
-                std::fs::copy(from, to).expect("a file");
+                replace_with_copy(from, to);
             }
         }
     }

@@ -11,7 +11,7 @@ use crate::acl::log_in;
 use crate::support::cli::larder_ok;
 use crate::support::process::wait_until;
 use crate::support::server::free_port;
-use crate::support::{Authority, Client, path_text};
+use crate::support::{Authority, Client, path_text, replace_file};
 
 /// Rounds of ten seconds within which a diagnosis must appear, and must end.
 const ROUNDS_MAX: usize = 40;
@@ -77,7 +77,7 @@ impl Files {
             "" => format!("{USERS}app:secret\n"),
             _ => format!("{USERS}app:secret\nuser op +@all\n{rules}\n"),
         };
-        std::fs::write(self.folder.path().join("users"), users).expect("a file");
+        replace_file(self.folder.path().join("users"), users);
     }
 }
 
