@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use super::application::{Application, Reader, key};
 use super::failover::{assert_has_all, start_all};
 use super::{Pair, Role};
-use crate::admin::request;
+use crate::admin::{request, scrape};
 use crate::any_limit::{GIB, host_allows};
 use crate::support::process::wait_until;
 use crate::support::third_party::needs;
@@ -146,8 +146,13 @@ fn a_primary_whose_standby_had_no_room_for_a_logout_recovers_without_it() {
     pair.stop(Role::Primary, Signal::TERM);
     let delete = |number| format!("delete {number:0250} noreply\r\n");
     let deletes: String = (0..70_000).map(delete).collect();
-    pair.connect(Role::Standby)
-        .ask(deletes + "delete ended\r\n", "DELETED\r\n");
+    let mut standby = pair.connect(Role::Standby);
+    standby.ask(deletes + "mn\r\n", "MN\r\n");
+    let admin = pair.admin_address(Role::Standby);
+    let lost_count = || scrape(admin).value("larder_pair_lost_tombstones_total");
+    let before = lost_count();
+    standby.ask("delete ended\r\n", "DELETED\r\n");
+    assert!(lost_count() > before, "the standby had room for the logout");
     pair.start_node(Role::Primary, &[]);
     pair.await_current();
     for role in Role::BOTH {
