@@ -30,15 +30,19 @@ use parking_lot::Mutex;
 use super::limits::Safeguard;
 use world::Fault;
 
-/// Runs histories on all cores, and returns one that fails.
-fn find_failure(seeds: Range<u64>, faults: &[Fault], omitted: Option<Safeguard>) -> Option<String> {
+/// Runs histories on all cores, and returns the seed and the description of one that fails.
+fn find_failure(
+    seeds: Range<u64>,
+    faults: &[Fault],
+    omitted: Option<Safeguard>,
+) -> Option<(u64, String)> {
     let run = |seed: u64| {
         let fault = faults[usize::try_from(seed).unwrap() % faults.len()];
         let failure = operator::run_history(seed, fault, omitted, false).err()?;
         if omitted.is_none() {
             operator::run_history(seed, fault, omitted, true).expect_err("the same failure");
         }
-        Some(format!("LARDER_SEED={seed}, {fault:?}: {failure}"))
+        Some((seed, format!("LARDER_SEED={seed}, {fault:?}: {failure}")))
     };
     let (seeds, failure) = (Mutex::new(seeds), OnceLock::new());
     let next_seed = || seeds.lock().next().filter(|_| failure.get().is_none());
@@ -63,6 +67,7 @@ fn no_history_has_a_wrong_reply() {
 }
 
 /// Some safeguards are needed in one of a million histories, so each search begins at the seed that it last printed.
+/// The history that it finds must pass with the safeguard, because the other test may never reach that seed.
 #[test]
 fn each_safeguard_prevents_a_wrong_reply() {
     for (safeguard, fault, seed) in [
@@ -87,6 +92,9 @@ fn each_safeguard_prevents_a_wrong_reply() {
         (Safeguard::RepeatKeepsShares, Fault::Interrupt, 2620),
     ] {
         let failure = find_failure(seed..seed + 50_000, &[fault], Some(safeguard));
-        println!("without {safeguard:?}: {}", failure.expect("a wrong reply"));
+        let (seed, failure) = failure.expect("a wrong reply");
+        println!("without {safeguard:?}: {failure}");
+        let with_safeguard = find_failure(seed..seed + 1, &[fault], None);
+        assert_eq!(with_safeguard, None, "with {safeguard:?}");
     }
 }
