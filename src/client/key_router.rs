@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 
+use super::cluster_stats::ClusterStats;
 use super::key::{Key, shown};
 use super::rebalance::replicas::ReplicationRules;
 use super::{Address, CliContext, ClientConnection, ClientError, ClientResult, node_lists};
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
-use crate::report::figures::Report;
+use crate::diagnosis::metrics::cluster::ClusterMetrics;
 
 /// Maps each key to the server that owns it.
 pub(super) struct KeyRouter {
@@ -36,20 +37,27 @@ impl KeyRouter {
 
     /// Takes the schemes from a node's `stats cluster`: those of its replication rules, and else that of its last
     /// rebalance.
-    fn known(report: &Report, nodes: &[Node], unhashed: &[Vec<u8>]) -> Self {
+    fn known(cluster: &ClusterMetrics, nodes: &[Node], unhashed: &[Vec<u8>]) -> Self {
         let placement =
             |client, known: &[Vec<u8>]| Placement::new(client, nodes, &[known, unhashed].concat());
-        let replication = ReplicationRules::parse(report);
+        let replication = ReplicationRules::parse(cluster);
         let rules = replication.rules.into_iter().map(|rule| {
             let placement = placement(rule.client, &replication.unhashed);
             (rule.prefix.into_bytes(), placement)
         });
-        let last = Client::by_name(report.word("placement")).map(|client| {
-            let words = report.word("placement_unhashed_prefixes").split(' ');
-            let prefixes =
-                words.filter_map(|word| Some(Key::parse(word.as_bytes()).ok()?.to_vec()));
-            (Vec::new(), placement(client, &prefixes.collect::<Vec<_>>()))
-        });
+        let last = cluster
+            .placement
+            .as_deref()
+            .and_then(Client::by_name)
+            .map(|client| {
+                let words = cluster
+                    .placement_unhashed_prefixes
+                    .iter()
+                    .flat_map(|it| it.split(' '));
+                let prefixes =
+                    words.filter_map(|word| Some(Key::parse(word.as_bytes()).ok()?.to_vec()));
+                (Vec::new(), placement(client, &prefixes.collect::<Vec<_>>()))
+            });
         Self::with_schemes(nodes, rules.chain(last).collect())
     }
 
@@ -110,8 +118,8 @@ impl CliContext {
     fn known_router(&self, server: &Address) -> Option<KeyRouter> {
         let mut connection = ClientConnection::open(server, &self.access).ok()?;
         let list = node_lists::served(&mut connection).ok()?;
-        let report = connection.stats_if_any(&[b"cluster"]).ok()?;
-        (list.nodes().len() > 1).then(|| KeyRouter::known(&report, list.nodes(), &self.unhashed))
+        let cluster = ClusterStats::read_if_any(&mut connection).ok()?.metrics;
+        (list.nodes().len() > 1).then(|| KeyRouter::known(&cluster, list.nodes(), &self.unhashed))
     }
 
     /// Runs a request on the server that owns `key`.
@@ -155,17 +163,19 @@ impl CliContext {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnosis::metrics::table::parse;
+    use crate::report::figures::Report;
 
     #[test]
     fn the_longest_rule_decides_and_then_the_last_rebalance() {
         let nodes = ["a||1", "b||1", "c||1"].map(|node| node.parse().unwrap());
         let mut report = Report::default();
         report.add("copies", "s:=dalli,s:x:=ketama");
-        let rules_only = KeyRouter::known(&report, &nodes, &[]);
+        let rules_only = KeyRouter::known(&parse(&report), &nodes, &[]);
         assert!(rules_only.index(b"p,q:1").is_err());
         report.add("placement", "pymemcache");
         report.add("placement_unhashed_prefixes", "o: p,q:");
-        let router = KeyRouter::known(&report, &nodes, &[]);
+        let router = KeyRouter::known(&parse(&report), &nodes, &[]);
         for (prefix, client, unhashed) in [
             ("s:", Client::Dalli, vec![]),
             ("s:x:", Client::Ketama, vec![]),

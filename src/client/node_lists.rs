@@ -5,12 +5,15 @@ use std::io::ErrorKind;
 
 use serde_json::json;
 
-use crate::client::pair::PairStats;
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::{
     Address, CliContext, ClientConnection, ClientError, ClientResult, CommandOutput,
 };
+use crate::cluster::replication::PairRole;
 use crate::cluster::{Node, NodeList};
-use crate::report::figures::{Report, ReportRow};
+use crate::diagnosis::metrics::cluster::{ClusterMetrics, NodeMetrics};
+use crate::diagnosis::metrics::pair::PairMetrics;
+use crate::report::figures::Report;
 
 /// The name that messages use for the node list file.
 ///
@@ -56,7 +59,7 @@ pub(crate) fn discover(context: &CliContext) -> ClientResult<ClusterNodes> {
                 Membership::Cluster(list) => ClusterNodes::Listed(list.into_nodes()),
                 Membership::Pair(pair) => ClusterNodes::Pair {
                     server: server.clone(),
-                    members: pair.addresses(),
+                    members: member_addresses(&pair),
                 },
             })
         });
@@ -65,6 +68,16 @@ pub(crate) fn discover(context: &CliContext) -> ClientResult<ClusterNodes> {
         }
     }
     result
+}
+
+/// The addresses of the primary and the standby. A pair has no node list, because clients must reach it through
+/// HAProxy.
+fn member_addresses(pair: &PairMetrics) -> Vec<Address> {
+    let addresses = pair.member_nodes().map(|(_, node)| Address::Tcp {
+        host: node.name.clone(),
+        port: node.port,
+    });
+    addresses.into()
 }
 
 /// The nodes over which keys are distributed. A pair counts as one node.
@@ -89,14 +102,18 @@ pub(crate) fn node_list(context: &CliContext) -> ClientResult<NodeList> {
 pub(crate) fn served(connection: &mut ClientConnection) -> ClientResult<NodeList> {
     match membership(connection)? {
         Membership::Cluster(list) => Ok(list),
-        Membership::Pair(pair) => Err(pair.no_node_list()),
+        Membership::Pair(pair) => Err(ClientError::unsupported(format!(
+            "{} belongs to a pair, in which both nodes hold every key and there is no node list. To replace a node, \
+             start a new host under its name, or change `pair` on both nodes",
+            pair.own_address()
+        ))),
     }
 }
 
 /// What a server belongs to. A server on its own is a cluster of one node.
 pub(crate) enum Membership {
     Cluster(NodeList),
-    Pair(PairStats),
+    Pair(Box<PairMetrics>),
 }
 
 pub(crate) fn membership(connection: &mut ClientConnection) -> ClientResult<Membership> {
@@ -115,23 +132,23 @@ pub(crate) fn membership(connection: &mut ClientConnection) -> ClientResult<Memb
         Err(error) => return Err(error),
     };
     // A node of a pair refuses to serve a list, so that clients with auto discovery do not bypass HAProxy.
-    match PairStats::read(connection) {
-        Ok(Some(pair)) => Ok(Membership::Pair(pair)),
+    match ClusterStats::read(connection).map(|it| it.metrics.pair) {
+        Ok(Some(pair)) => Ok(Membership::Pair(Box::new(pair))),
         _ => Err(error.if_unsupported("node lists need larderd or ElastiCache")),
     }
 }
 
 /// Reads `stats cluster`, which even a node that refuses clients answers. ElastiCache lacks that group, so its node
 /// list is put into the same form. The report of a server that has neither is empty.
-pub(crate) fn cluster_report(connection: &mut ClientConnection) -> ClientResult<Report> {
-    let report = connection.stats_if_any(&[b"cluster"])?;
-    if !report.0.is_empty() {
-        return Ok(report);
+pub(crate) fn cluster_report(connection: &mut ClientConnection) -> ClientResult<ClusterStats> {
+    let stats = ClusterStats::read_if_any(connection)?;
+    if !stats.report.0.is_empty() {
+        return Ok(stats);
     }
     match served(connection) {
-        Ok(list) => Ok(report_of(&list)),
+        Ok(list) => Ok(ClusterStats::new(report_of(&list))),
         Err(ClientError::NotFound | ClientError::Refused(_) | ClientError::Unsupported(_)) => {
-            Ok(report)
+            Ok(stats)
         }
         Err(error) => Err(error),
     }
@@ -151,35 +168,39 @@ fn report_of(list: &NodeList) -> Report {
 
 pub(crate) struct ListedNode {
     pub(crate) node: Node,
-    /// `primary` or `standby` in a pair.
-    pub(crate) role: Option<String>,
+    /// `None` in a cluster.
+    pub(crate) role: Option<PairRole>,
 }
 
 /// The nodes of the cluster or pair in a reply to `stats cluster`.
-pub(crate) fn reported_nodes(context: &CliContext, report: &Report) -> Vec<ListedNode> {
-    let is_pair = report.get("pair").is_some();
-    let listed = |row: &ReportRow<'_>| {
-        let node = node_in(row)?;
+pub(crate) fn reported_nodes(context: &CliContext, cluster: &ClusterMetrics) -> Vec<ListedNode> {
+    let listed = |node: Node, role| {
         context.accept_names_of(std::slice::from_ref(&node));
-        let role = is_pair.then(|| row.id.to_owned());
-        Some(ListedNode { node, role })
+        ListedNode { node, role }
     };
-    let rows = report.rows(if is_pair { "member" } else { "node" });
-    rows.iter().filter_map(listed).collect()
+    let Some(pair) = &cluster.pair else {
+        let nodes = cluster.nodes.iter().filter_map(node_in);
+        return nodes.map(|node| listed(node, None)).collect();
+    };
+    let members = pair.member_nodes().into_iter();
+    members
+        .filter_map(|(role, member)| {
+            let node = Node::new(&member.name, member.name.parse().ok(), member.port).ok()?;
+            Some(listed(node, Some(role)))
+        })
+        .collect()
 }
 
 /// The node in a row of `stats cluster`.
-pub(crate) fn node_in(row: &ReportRow<'_>) -> Option<Node> {
-    let name = row.get("name")?;
-    let ip = row.get("ip").unwrap_or(name).parse().ok();
-    Node::new(name, ip, row.get("port")?.parse().ok()?).ok()
+pub(crate) fn node_in(row: &NodeMetrics) -> Option<Node> {
+    Node::new(&row.name, row.ip.parse().ok(), row.port).ok()
 }
 
 /// Where the server gets its node list from, as `stats cluster` names it (such as `file`, `dns` or `etcd`). Empty if
 /// the server does not report that.
 pub(crate) fn source(context: &CliContext) -> ClientResult<String> {
-    let report = context.connect()?.stats(&[b"cluster"]).unwrap_or_default();
-    Ok(report.word("source").to_owned())
+    let stats = ClusterStats::read(&mut context.connect()?).unwrap_or_default();
+    Ok(stats.metrics.source)
 }
 
 /// Describes where the operator has to edit the list; `None` if clients can set it.
@@ -204,8 +225,8 @@ pub(crate) fn is_served_by_all(context: &CliContext, node_list: &NodeList) -> Cl
 
 /// Whether the server takes its list from etcd, and cannot read it now.
 pub(crate) fn may_be_outdated(context: &CliContext) -> ClientResult<bool> {
-    let report = context.connect()?.stats(&[b"cluster"]).unwrap_or_default();
-    Ok(report.word("source") == "etcd" && report.get("source_error").is_some())
+    let stats = ClusterStats::read(&mut context.connect()?).unwrap_or_default();
+    Ok(stats.metrics.source == "etcd" && stats.metrics.source_error.is_some())
 }
 
 /// The error for nodes that still give clients the old list.

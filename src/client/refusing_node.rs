@@ -4,14 +4,14 @@
 //! another node: its own list may be out of date. It still answers `stats cluster`, which is good enough for the
 //! commands that only diagnose.
 
+use super::cluster_stats::ClusterStats;
 use super::error::is_timeout;
 use super::{Address, CliContext, ClientError, node_lists};
-use crate::report::figures::Report;
 
 pub(super) struct RefusingNode {
     server: Address,
-    /// The reply to `stats cluster`.
-    pub(super) report: Report,
+    refusal: String,
+    pub(super) stats: ClusterStats,
 }
 
 impl RefusingNode {
@@ -21,24 +21,25 @@ impl RefusingNode {
             return None;
         }
         context.servers.iter().find_map(|server| {
-            let report = context.ask(server, |it| it.stats(&[b"cluster"])).ok()?;
-            report.get("refusal")?;
-            let server = server.clone();
-            Some(Self { server, report })
+            let stats = context.ask(server, ClusterStats::read).ok()?;
+            Some(Self {
+                server: server.clone(),
+                refusal: stats.metrics.refusal.clone()?,
+                stats,
+            })
         })
     }
 
     pub(super) fn warning(&self) -> String {
         format!(
             "{} refuses clients ({}); `larder doctor` explains why",
-            self.server,
-            self.report.word("refusal")
+            self.server, self.refusal
         )
     }
 
     /// The nodes that this node lists, and the node itself, whose name may lead to another process.
     pub(super) fn all_nodes(self, context: &CliContext) -> Vec<Address> {
-        let listed = node_lists::reported_nodes(context, &self.report).into_iter();
+        let listed = node_lists::reported_nodes(context, &self.stats.metrics).into_iter();
         let mut addresses: Vec<Address> = listed.map(|it| node_lists::address(&it.node)).collect();
         if !addresses.contains(&self.server) {
             addresses.insert(0, self.server);

@@ -32,6 +32,7 @@ use serde_json::{Value, json};
 
 use super::state::{AdminState, Phase};
 use crate::VERSION;
+use crate::diagnosis::metrics::table::parse;
 use crate::report::units;
 use crate::scram::sha256;
 use crate::session::stats::report::{Stats, group_report};
@@ -102,7 +103,8 @@ pub(super) fn live(
     can_change: bool,
 ) -> Vec<PagePart> {
     let checkup = state.checkup.recent(&state.shared, now);
-    let cluster = group_report(&state.shared, now, Stats::Cluster);
+    let report = group_report(&state.shared, now, Stats::Cluster);
+    let cluster = parse(&report);
     let mut parts = vec![
         ("verdict", checkup.verdict(state.phase(), stuck).html()),
         ("health", health(state.phase(), stuck)),
@@ -115,7 +117,7 @@ pub(super) fn live(
         ("access", access(can_change)),
         part(&checkup.problem_section()),
         part(&checkup.note_section()),
-        part(&nodes::section(&cluster, now)),
+        part(&nodes::section(&cluster, &report, now)),
     ];
     parts.extend(notices::all(&state.shared));
     parts.extend(tiles::tiles(&state.shared, &checkup));

@@ -1,30 +1,32 @@
 //! The nodes of a cluster: their table, and the count in the page's header.
 
 use super::html::Section;
+use crate::cluster::config_endpoint::NodeHealth::{self, Itself, Reachable, Unreachable};
+use crate::diagnosis::metrics::cluster::ClusterMetrics;
 use crate::report::figures::Report;
 use crate::report::lists;
 use crate::report::units::counted;
 use crate::time::Now;
 
-/// The nodes of the cluster, or both members of a pair. `report` is `stats cluster`.
-pub(super) fn section(report: &Report, now: Now) -> Section {
-    match report.get("pair") {
+/// The nodes of the cluster, or both members of a pair. `report` is the `stats cluster` that `cluster` was parsed from.
+pub(super) fn section(cluster: &ClusterMetrics, report: &Report, now: Now) -> Section {
+    match cluster.pair {
         Some(_) => Section::new(&lists::PAIR, report, &report.rows("member"), now.unix_s),
         None => Section::new(&lists::CLUSTER, report, &report.rows("node"), now.unix_s),
     }
 }
 
 /// The link from the header to the table. It has no text for a single node.
-pub(super) fn summary(report: &Report) -> String {
-    let nodes = report.rows("node");
-    let count = |states: &[&str]| {
-        let node_states = nodes.iter().filter_map(|node| node.get("state"));
+pub(super) fn summary(cluster: &ClusterMetrics) -> String {
+    let nodes = &cluster.nodes;
+    let count = |states: &[NodeHealth]| {
+        let node_states = nodes.iter().filter_map(|node| node.state);
         node_states.filter(|state| states.contains(state)).count()
     };
     let all = counted(nodes.len() as u64, "node");
-    let (tone, text) = match count(&["unreachable"]) {
+    let (tone, text) = match count(&[Unreachable]) {
         _ if nodes.len() < 2 => ("", String::new()),
-        0 => ("", format!("{} of {all} up", count(&["self", "reachable"]))),
+        0 => ("", format!("{} of {all} up", count(&[Itself, Reachable]))),
         down => ("bad", format!("{down} of {all} down")),
     };
     format!(r##"<a id="nodes" class="{tone}" href="#cluster">{text}</a>"##)
@@ -33,6 +35,7 @@ pub(super) fn summary(report: &Report) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnosis::metrics::table::parse;
 
     #[test]
     fn the_summary_counts_only_nodes_whose_state_is_known() {
@@ -45,7 +48,7 @@ mod tests {
             for (index, state) in states.iter().enumerate() {
                 report.add(format!("node:{index}:state"), state);
             }
-            let html = summary(&report);
+            let html = summary(&parse(&report));
             assert!(html.ends_with(&format!(">{text}</a>")), "{html}");
         }
     }

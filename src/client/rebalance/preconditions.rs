@@ -2,6 +2,7 @@
 
 use super::detect_placement;
 use super::nodes::NodeConnection;
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::connection::key_listing::require_text_protocol;
 use crate::client::node_lists;
 use crate::client::{CliContext, ClientError, ClientResult};
@@ -95,8 +96,8 @@ fn is_new_node(context: &CliContext, listed: &NodeList, node: &Node) -> ClientRe
         Ok(served) if !is_in(&served) => Ok(true),
         // A server on its own lists itself.
         Ok(served) if served.nodes().len() == 1 => {
-            let stats = context.ask(&address, |it| it.stats(&[b"cluster"]))?;
-            Ok(stats.word("source") == "none")
+            let stats = context.ask(&address, ClusterStats::read)?;
+            Ok(stats.metrics.source == "none")
         }
         Ok(served) => Ok(has_missed_removal(listed, node, &served)),
         Err(ClientError::NotFound) => Ok(true),

@@ -6,12 +6,13 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::node_lists;
 use crate::client::rebalance::replicas::ReplicationRules;
 use crate::client::{Address, CliContext, ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::cluster::replication::{CopyState, SyncTimeout};
-use crate::report::figures::{Report, ReportRow};
+use crate::diagnosis::metrics::cluster::{ClusterMetrics, NodeMetrics};
 
 /// How long to wait for resyncs to finish, and for nodes to notice a failure. Progress extends it.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,11 +54,11 @@ pub(super) fn wait_until_settled(
         let mut progress = 0_u64;
         for node in running {
             let mut connection = context.connect_to(&node_lists::address(node))?;
-            let report = connection.stats_if_any(&[b"cluster"])?;
-            let has_list = !ReplicationRules::parse(&report).is_enabled()
+            let cluster = ClusterStats::read_if_any(&mut connection)?.metrics;
+            let has_list = !ReplicationRules::parse(&cluster).is_enabled()
                 || node_lists::served(&mut connection)?.nodes() == list;
-            let obstacle = match (has_list, report.word("source")) {
-                (true, _) => obstacle(&report, running),
+            let obstacle = match (has_list, cluster.source.as_str()) {
+                (true, _) => obstacle(&cluster, running),
                 (false, "none") => {
                     return Err(ClientError::Declined(format!(
                         "{node} lacks the node list, so its items may exist only as replicas. Run \
@@ -68,7 +69,7 @@ pub(super) fn wait_until_settled(
                 (false, _) => Some(Obstacle::Recovery),
             };
             if obstacle >= Some(Obstacle::Resync) {
-                progress = progress.wrapping_add(received_count(&report));
+                progress = progress.wrapping_add(received_count(&cluster));
             }
             worst = worst.max(obstacle.map(|obstacle| (obstacle, node)));
         }
@@ -101,13 +102,13 @@ pub(super) fn wait_until_settled(
 pub(crate) fn wait_for_recovery(context: &CliContext, server: &Address) {
     let begun = Instant::now();
     let mut timeout = SyncTimeout::new(SETTLE_TIMEOUT);
-    while let Ok(report) = context.ask(server, |it| it.stats_if_any(&[b"cluster"]))
-        && is_recovering(&report)
+    while let Ok(stats) = context.ask(server, ClusterStats::read_if_any)
+        && is_recovering(&stats.metrics)
     {
         let is_filling =
-            |peer: &ReportRow<'_>| peer.get("copies") == Some(CopyState::Filling.name());
-        if timeout.poll_expired(begun.elapsed(), received_count(&report))
-            || !report.rows("node").iter().any(is_filling)
+            |peer: &NodeMetrics| peer.link.and_then(|link| link.state) == Some(CopyState::Filling);
+        if timeout.poll_expired(begun.elapsed(), received_count(&stats.metrics))
+            || !stats.metrics.nodes.iter().any(is_filling)
         {
             return context.warn(&format!(
                 "{server} has not recovered its items from all replica nodes, so some may be missing"
@@ -121,43 +122,39 @@ pub(crate) fn wait_for_recovery(context: &CliContext, server: &Address) {
 }
 
 /// The keys that a node has received from its peers. They include the changes that clients make meanwhile.
-fn received_count(report: &Report) -> u64 {
-    let rules = report.rows("rule");
-    let counts = rules
-        .iter()
-        .filter_map(|rule| rule.get("received")?.parse().ok());
-    counts.fold(0, u64::wrapping_add)
+fn received_count(cluster: &ClusterMetrics) -> u64 {
+    let rules = cluster.replication.iter().flat_map(|it| &it.by_rule);
+    rules.map(|rule| rule.received).fold(0, u64::wrapping_add)
 }
 
-fn is_recovering(report: &Report) -> bool {
-    report.word("copies_recovering") == "yes"
+fn is_recovering(cluster: &ClusterMetrics) -> bool {
+    cluster.replication.as_ref().is_some_and(|it| it.recovering)
 }
 
 /// Evaluates one node's reply to `stats cluster`.
-fn obstacle(report: &Report, running: &[&Node]) -> Option<Obstacle> {
-    let of_peer = |peer: &ReportRow<'_>| {
-        let is_up = running.iter().any(|node| {
-            peer.get("name") == Some(node.name())
-                && peer.get("port") == Some(&node.port().to_string())
-        });
-        let mut states = CopyState::ALL.into_iter();
-        let state = states.find(|state| peer.get("copies") == Some(state.name()))?;
-        match state {
-            CopyState::Filling if is_up && is_recovering(report) => Some(Obstacle::Recovery),
+fn obstacle(cluster: &ClusterMetrics, running: &[&Node]) -> Option<Obstacle> {
+    let of_peer = |peer: &NodeMetrics| {
+        let is_up = running
+            .iter()
+            .any(|node| peer.name == node.name() && peer.port == node.port());
+        match peer.link?.state? {
+            CopyState::Filling if is_up && is_recovering(cluster) => Some(Obstacle::Recovery),
             CopyState::Filling if is_up => Some(Obstacle::Resync),
             // The peer has this node's items, which would look orphaned, and sends them once its pause has run out.
-            CopyState::Paused if is_up && is_recovering(report) => Some(Obstacle::Resync),
+            CopyState::Paused if is_up && is_recovering(cluster) => Some(Obstacle::Resync),
             _ if is_up => None,
             CopyState::Current | CopyState::Filling => Some(Obstacle::UnnoticedFailure),
             _ => None,
         }
     };
-    report.rows("node").iter().filter_map(of_peer).max()
+    cluster.nodes.iter().filter_map(of_peer).max()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::diagnosis::metrics::table::parse;
+    use crate::report::figures::Report;
 
     const RULE: &str = "copies=s:=dalli copies_unhashed_prefixes=";
 
@@ -169,7 +166,7 @@ mod tests {
             let (name, value) = field.split_once('=').unwrap();
             report.add(name, value);
         }
-        obstacle(&report, &[&"running||1".parse().unwrap()])
+        obstacle(&parse(&report), &[&"running||1".parse().unwrap()])
     }
 
     #[test]
@@ -178,7 +175,7 @@ mod tests {
         report.add("rule:0:writes", 100);
         report.add("rule:0:received", 3);
         report.add("rule:1:received", 4);
-        assert_eq!(received_count(&report), 7);
+        assert_eq!(received_count(&parse(&report)), 7);
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub(super) fn cluster(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
 
 fn report_refusal(cluster: &ClusterMetrics, out: &mut Diagnoses<'_>) {
     let meaning = "it resets their connections, so that they treat it as down";
-    match cluster.refusal {
+    match cluster.known_refusal() {
         Some(Refusal::Fenced) => {
             report! { out, Critical; "this node refuses clients, because another process has taken its name"; meaning;
             "stop this node. To go back to it instead, point the name at this host and stop the other process; this node then recovers the replicated items from its peers" }

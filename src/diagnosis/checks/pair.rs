@@ -51,7 +51,7 @@ pub(super) fn pair(metrics: &ServerMetrics, out: &mut Diagnoses<'_>) {
         return;
     };
     // The check `cluster` names this cause, and the advice for a broken link would contradict it.
-    if metrics.cluster.refusal == Some(Refusal::KeepsOwnItems) {
+    if metrics.cluster.known_refusal() == Some(Refusal::KeepsOwnItems) {
         return;
     }
     let diagnoses_before = out.diagnoses.len();

@@ -157,7 +157,7 @@ impl ClusterReport {
             rebalance_closed_s: self.rebalance.and_then(|it| Some(it.closed_for?.as_secs())),
             placement: (self.scheme.as_ref()).map(|scheme| scheme.client.name().to_owned()),
             placement_unhashed_prefixes: (!unhashed.is_empty()).then(|| unhashed.join(" ")),
-            refusal: self.refusal,
+            refusal: self.refusal.map(|it| it.name().to_owned()),
             refused_writes: self.refused_writes,
             node_count: self.view.nodes().len() as u64,
             replication: self.replication.as_ref().map(ReplicationReport::table),

@@ -14,7 +14,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::inspect::overview::own_row;
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::key::{Key, shown};
 use crate::client::node_lists;
 use crate::client::node_lists::node_list;
@@ -27,10 +27,12 @@ use crate::client::{
     CliContext, ClientConnection, ClientError, ClientResult, CommandOutput, ConnectOptions,
     parallel, seconds,
 };
+use crate::cluster::config_endpoint::NodeHealth;
 use crate::cluster::placement::{Client, Placement};
 use crate::cluster::{Node, NodeList};
+use crate::diagnosis::metrics::cluster::NodeMetrics;
 use crate::protocol::ProtocolError;
-use crate::report::figures::{Report, ReportRow};
+use crate::report::figures::Report;
 use crate::report::lists;
 use node_argument::NodeArgument;
 
@@ -293,18 +295,20 @@ fn change(
 fn expect_can_join(context: &CliContext, node: &Node) -> ClientResult<()> {
     let address = node_lists::address(node);
     let opened = ClientConnection::open(&address, &context.access);
-    let Ok(report) = opened.and_then(|mut connection| connection.stats(&[b"cluster"])) else {
+    let Ok(stats) = opened.and_then(|mut connection| ClusterStats::read(&mut connection)) else {
         return Ok(());
     };
-    match PairStats::from_report(report) {
-        Ok(_) => Err(ClientError::usage(format!(
+    if stats.metrics.pair.is_some() {
+        return Err(ClientError::usage(format!(
             "{address} belongs to a pair, so it cannot join a cluster; remove its `pair` setting first"
-        ))),
-        Err(report) if report.number("volatile_list") != 0 => Err(ClientError::usage(format!(
-            "{address} would lose the node list in a restart; start it with a writable --cluster-state FILE first"
-        ))),
-        Err(_) => Ok(()),
+        )));
     }
+    if stats.metrics.volatile_list.is_some_and(|it| it != 0) {
+        return Err(ClientError::usage(format!(
+            "{address} would lose the node list in a restart; start it with a writable --cluster-state FILE first"
+        )));
+    }
+    Ok(())
 }
 
 fn nodes(context: &CliContext) -> ClientResult<()> {
@@ -313,25 +317,25 @@ fn nodes(context: &CliContext) -> ClientResult<()> {
         node_lists::membership(&mut connection)?;
         node_lists::cluster_report(&mut connection)
     };
-    let report = context.connect().and_then(read).or_else(|error| {
+    let stats = context.connect().and_then(read).or_else(|error| {
         let node = RefusingNode::find(context, &error).ok_or(error)?;
         context.warn(&node.warning());
-        ClientResult::Ok(node.report)
+        ClientResult::Ok(node.stats)
     })?;
-    context.show(match PairStats::from_report(report) {
-        Ok(pair) => pair_nodes(&pair),
-        Err(report) => cluster_nodes(context, &report),
+    context.show(match stats.pair_stats() {
+        Some(pair) => pair_nodes(&pair),
+        None => cluster_nodes(context, &stats),
     })
 }
 
-fn pair_nodes(pair: &PairStats) -> CommandOutput {
+fn pair_nodes(pair: &PairStats<'_>) -> CommandOutput {
     let (text, nodes) = pair.members();
     (text, json!({ "pair": pair.json(), "nodes": nodes }))
 }
 
 /// Asks a reachable node for its load, which other nodes know only through etcd. Any failure leaves its cells empty.
-fn ask_for_load(context: &CliContext, row: &ReportRow<'_>) -> Option<Report> {
-    let is_missing = row.get("state") == Some("reachable") && row.get("memory_percent").is_none();
+fn ask_for_load(context: &CliContext, node: &NodeMetrics) -> Option<Report> {
+    let is_missing = node.state == Some(NodeHealth::Reachable) && node.memory_percent.is_none();
     // JSON does not have the load.
     if !is_missing || context.json {
         return None;
@@ -340,19 +344,32 @@ fn ask_for_load(context: &CliContext, row: &ReportRow<'_>) -> Option<Report> {
         timeout: context.access.timeout.min(LOAD_TIMEOUT),
         ..context.access.clone()
     };
-    let address = node_lists::address(&node_lists::node_in(row)?);
+    let address = node_lists::address(&node_lists::node_in(node)?);
     let mut connection = ClientConnection::open(&address, &access).ok()?;
-    connection.stats(&[b"cluster"]).ok()
+    let stats = ClusterStats::read(&mut connection).ok()?;
+    let own = stats.metrics.own_node()?;
+    let mut load = Report::default();
+    for (name, value) in [
+        ("requests_per_s", own.requests_per_s.map(|it| it as f64)),
+        ("hit_percent", own.hit_percent),
+        ("memory_percent", own.memory_percent),
+    ] {
+        if let Some(value) = value {
+            load.add(name, value);
+        }
+    }
+    Some(load)
 }
 
-fn cluster_nodes(context: &CliContext, report: &Report) -> CommandOutput {
-    let loads = parallel::map(report.rows("node"), |row| ask_for_load(context, &row));
+fn cluster_nodes(context: &CliContext, stats: &ClusterStats) -> CommandOutput {
+    let cluster = &stats.metrics;
+    let report = &stats.report;
+    let loads = parallel::map(&cluster.nodes, |node| ask_for_load(context, node));
     let mut rows = report.rows("node");
     for (row, load) in rows.iter_mut().zip(&loads) {
-        let fields = load.iter().filter_map(own_row).flat_map(|own| own.figures);
-        let is_load = |name| matches!(name, "requests_per_s" | "hit_percent" | "memory_percent");
+        let fields = load.iter().flat_map(|load| &load.0);
         row.figures
-            .extend(fields.filter(|(name, _)| is_load(*name)));
+            .extend(fields.map(|(name, value)| (&**name, &**value)));
     }
     let nodes = rows.iter().map(|node| {
         let [name, ip, state] = ["name", "ip", "state"].map(|name| node.get(name).unwrap_or_default());
@@ -365,12 +382,16 @@ fn cluster_nodes(context: &CliContext, report: &Report) -> CommandOutput {
         }
         json
     });
+    let misplaced = cluster
+        .replication
+        .as_ref()
+        .and_then(|it| it.misplaced.as_ref());
     let mut json = json!({
-        "version": report.number("config_version"), "source": report.word("source"),
-        "source_error": report.get("source_error"), "copies_misplaced": report.get("copies_misplaced"),
+        "version": cluster.config_version, "source": cluster.source,
+        "source_error": cluster.source_error, "copies_misplaced": misplaced,
         "nodes": nodes.collect::<Vec<_>>(),
     });
-    if report.get("copies").is_some() {
+    if cluster.replication.is_some() {
         json["replication"] = replication_json(report);
     }
     (list_text(&lists::CLUSTER, report, &rows), json)

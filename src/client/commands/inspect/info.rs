@@ -5,6 +5,7 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::overview::{Overview, percent, program_name};
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::pair::PairStats;
 use crate::client::{CliContext, ClientConnection, ClientResult, CommandOutput};
 use crate::report::units;
@@ -35,11 +36,12 @@ pub(crate) fn info(context: &CliContext) -> ClientResult<()> {
 
 fn summarize(connection: &mut ClientConnection) -> ClientResult<CommandOutput> {
     let overview = Overview::read(connection)?;
-    let pair = if overview.is_larderd() {
-        PairStats::read(connection)?
+    let cluster = if overview.is_larderd() {
+        ClusterStats::read_if_any(connection)?
     } else {
-        None
+        ClusterStats::default()
     };
+    let pair = cluster.pair_stats();
     let number = |name| overview.general.number(name);
     let program = overview.program();
     let memory = overview.memory_in_use();

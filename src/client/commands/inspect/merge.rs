@@ -5,6 +5,7 @@
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use super::stats::larderd_report;
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::output::grouping::group_by;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
 use crate::limits::{BIG_KEY_COUNT, HOT_KEY_COUNT, MEMORY_PREFIX_COUNT};
@@ -27,15 +28,15 @@ impl Part {
     ) -> ClientResult<Self> {
         let report = larderd_report(connection, group)?;
         let settings = connection.stats_if_any(&[b"settings"])?;
-        let cluster = connection.stats_if_any(&[b"cluster"])?;
+        let cluster = ClusterStats::read_if_any(connection)?.metrics;
+        let replicas = cluster.replication.map(|it| it.replicas);
+        let pair_replicas = cluster.pair.map(|it| it.replicas);
         let delimiter = settings.get("stat_key_prefix").unwrap_or(":");
         Ok(Self {
             server: server.to_string(),
             report: with_delimiters(report, delimiter),
             delimiter: delimiter.into(),
-            replica_count: cluster
-                .number("copies_replicas")
-                .max(cluster.number("pair_replicas")),
+            replica_count: replicas.max(pair_replicas).unwrap_or(0),
         })
     }
 

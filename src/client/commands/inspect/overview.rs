@@ -1,7 +1,8 @@
 //! What `info`, `top`, `status` and `cluster nodes` show of a server: its program, memory and load.
 
 use crate::client::{ClientConnection, ClientResult};
-use crate::report::figures::{Report, ReportRow};
+use crate::diagnosis::metrics::cluster::ClusterMetrics;
+use crate::report::figures::Report;
 
 #[derive(Default)]
 pub(crate) struct Overview {
@@ -57,12 +58,6 @@ pub(super) fn program_name(version: &str, larder: &Report) -> String {
     }
 }
 
-/// Returns the row of `stats cluster` in which a node reports its own load.
-pub(crate) fn own_row(cluster: &Report) -> Option<ReportRow<'_>> {
-    let mut rows = cluster.rows("node").into_iter();
-    rows.find(|row| row.get("state") == Some("self"))
-}
-
 /// The recent traffic of a server. `None` is unknown, or a hit ratio without gets.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Load {
@@ -72,11 +67,11 @@ pub(crate) struct Load {
 
 impl Load {
     /// Takes the last minute from `stats cluster`. For a server that has no row there, uses `stats recent`.
-    pub(crate) fn of(cluster: &Report, recent: &Report) -> Self {
-        if let Some(row) = own_row(cluster) {
+    pub(crate) fn of(cluster: &ClusterMetrics, recent: &Report) -> Self {
+        if let Some(node) = cluster.own_node() {
             return Self {
-                requests_per_s: row.get("requests_per_s").and_then(|it| it.parse().ok()),
-                hit_percent: row.get("hit_percent").and_then(|it| it.parse().ok()),
+                requests_per_s: node.requests_per_s,
+                hit_percent: node.hit_percent,
             };
         }
         let sum = |names: &[&str]| {

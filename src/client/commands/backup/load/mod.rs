@@ -26,9 +26,9 @@ use super::archive_key::ArchiveKey;
 use super::checksum;
 use super::encoding::{ArchiveFormat, DecodedArchive};
 use super::reader::{Archive, is_unmarked_end};
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::key::{Key, shown};
 use crate::client::output::progress::TransferProgress;
-use crate::client::pair::PairStats;
 use crate::client::suspension::DeferredSuspension;
 use crate::client::{CliContext, ClientError, ClientResult};
 use crate::report::units;
@@ -328,13 +328,14 @@ fn warn_about_replication(context: &CliContext, loader: &mut ArchiveLoader) {
         .iter_mut()
         .filter_map(Target::idle_connection)
     {
-        if let Ok(Some(pair)) = PairStats::read(connection)
+        if let Ok(stats) = ClusterStats::read(connection)
+            && let Some(pair) = stats.metrics.pair
             && pair.is_peer_behind()
         {
             context.warn(&format!(
                 "{} does not have all of these items yet, so a failover would lose some. `larder cluster nodes` shows \
                  when it is current",
-                pair.peer_address()
+                pair.peer
             ));
         }
     }

@@ -19,7 +19,9 @@ use signal_hook::iterator::Signals;
 use tempfile::NamedTempFile;
 
 use super::{Dev, RETRY_DELAY, START_TIMEOUT};
+use crate::client::cluster_stats::ClusterStats;
 use crate::client::{Address, CliContext, ClientConnection, ClientError, ClientResult};
+use crate::cluster::replication::CopyState;
 
 const HAPROXY_CONFIG: &str = include_str!("../../../../../packaging/haproxy/larder.cfg");
 
@@ -100,8 +102,8 @@ impl PairNode {
             port: options.port,
         };
         let connection = ClientConnection::open(&address, &context.access);
-        let stats = connection.and_then(|mut connection| connection.stats(&[b"cluster"]));
-        stats.is_ok_and(|stats| stats.word("pair_state") == "current")
+        let stats = connection.and_then(|mut connection| ClusterStats::read(&mut connection));
+        stats.ok().and_then(|stats| stats.metrics.pair?.state) == Some(CopyState::Current)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Finds the nodes that `larder status` shows, from the servers that the user has named.
 
-use super::super::overview::own_row;
 use crate::client::node_lists::{self, ListedNode};
 use crate::client::{Address, CliContext, ClientError};
-use crate::report::figures::Report;
+use crate::cluster::replication::PairRole;
+use crate::diagnosis::metrics::cluster::ClusterMetrics;
 
 /// The nodes of one cluster or pair, or a server on its own.
 pub(super) struct Group {
@@ -31,10 +31,10 @@ impl Member {
 }
 
 impl Group {
-    fn of(context: &CliContext, server: &Address, report: &Report) -> Self {
-        let listed = node_lists::reported_nodes(context, report);
+    fn of(context: &CliContext, server: &Address, cluster: &ClusterMetrics) -> Self {
+        let listed = node_lists::reported_nodes(context, cluster);
         // The only node of a list may advertise an address that this host cannot reach, as in a container.
-        if listed.is_empty() || listed.len() == 1 && own_row(report).is_some() {
+        if listed.is_empty() || listed.len() == 1 && cluster.own_node().is_some() {
             return Self {
                 members: vec![Member::named(server, Some("single"))],
                 refusing: None,
@@ -46,14 +46,15 @@ impl Group {
                 port: listed.node.port(),
             },
             address: node_lists::address(&listed.node),
-            role: Some(listed.role.unwrap_or_else(|| "shard".to_owned())),
+            role: Some(listed.role.map_or("shard", PairRole::name).to_owned()),
         };
         let mut group = Self {
             members: listed.into_iter().map(member).collect(),
             refusing: None,
         };
-        if report.get("refusal").is_some() && !group.has(server) {
-            group.refusing = Some(Member::named(server, report.get("pair_role")));
+        if cluster.refusal.is_some() && !group.has(server) {
+            let role = cluster.pair.as_ref().map(|pair| pair.role.name());
+            group.refusing = Some(Member::named(server, role));
         }
         group
     }
@@ -80,9 +81,9 @@ pub(super) fn discover(context: &CliContext) -> (Vec<Group>, Vec<(Address, Clien
     let reports = context.ask_all(&context.servers, |_, it| node_lists::cluster_report(it));
     let mut groups = Vec::new();
     let mut failures = Vec::new();
-    for (server, report) in context.servers.iter().zip(reports) {
-        match report {
-            Ok(report) => Group::of(context, server, &report).add_to(&mut groups),
+    for (server, result) in context.servers.iter().zip(reports) {
+        match result {
+            Ok(stats) => Group::of(context, server, &stats.metrics).add_to(&mut groups),
             Err(error) => failures.push((server.clone(), error)),
         }
     }

@@ -80,7 +80,7 @@ impl Node {
     fn is_same_refusing_process(&self, other: &Self) -> bool {
         let identity = |node: &Self| {
             let metrics = &node.reading.as_ref().ok()?.metrics;
-            Some((metrics.general.pid, metrics.cluster.refusal?))
+            Some((metrics.general.pid, metrics.cluster.refusal.clone()?))
         };
         identity(self).is_some() && identity(self) == identity(other)
     }

@@ -196,8 +196,8 @@ fn decide_for_all(nodes: &[Node]) -> Restart {
 
 /// Describes what rules out a restart even without replication.
 fn disruption(name: &str, cluster: &ClusterMetrics) -> Option<String> {
-    if let Some(refusal) = cluster.refusal {
-        return Some(format!("{name} refuses clients ({})", refusal.name()));
+    if let Some(refusal) = &cluster.refusal {
+        return Some(format!("{name} refuses clients ({refusal})"));
     }
     Some(match cluster.rebalance.as_deref()? {
         "running" => "a rebalance is running".to_owned(),
