@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind, Read};
 use std::time::{Duration, Instant};
 
-use super::outgoing::{OutgoingStream, OutgoingTls};
+use super::outgoing::{OutgoingStream, OutgoingTls, TlsTarget};
 use crate::util::host_port;
 
 const HEAD_SIZE_MAX: usize = 16 << 10;
@@ -79,7 +79,10 @@ impl HttpClient {
         let port = if tls { 443 } else { 80 };
         let (host, own_port) = host_port::split(at)
             .map_err(|expected| io::Error::other(format!("expected {expected}")))?;
-        let tls = tls.then_some((&self.tls, host));
+        let tls = tls.then_some(TlsTarget {
+            config: &self.tls,
+            name: host,
+        });
         OutgoingStream::connect(host, own_port.unwrap_or(port), tls, until)
     }
 }

@@ -11,10 +11,17 @@ use rustls::{CertificateError, ClientConfig, ClientConnection, Stream};
 
 use super::chain::Chain;
 use super::lookup::resolve;
-use crate::net::trusted_certificates::{Certificates, client_config, explain};
+use crate::net::trusted_certificates::{Certificates, ClientIdentity, client_config, explain};
 
 /// See [`tls_config`].
 pub(crate) type OutgoingTls = Arc<ClientConfig>;
+
+#[derive(Clone, Copy)]
+pub(crate) struct TlsTarget<'a> {
+    pub(crate) config: &'a OutgoingTls,
+    /// The name that the server's certificate must match.
+    pub(crate) name: &'a str,
+}
 
 pub(crate) struct OutgoingStream {
     socket: TimedSocket,
@@ -23,11 +30,10 @@ pub(crate) struct OutgoingStream {
 }
 
 impl OutgoingStream {
-    /// `tls` has the TLS configuration and the name that the server's certificate must match.
     pub(crate) fn connect(
         host: &str,
         port: u16,
-        tls: Option<(&OutgoingTls, &str)>,
+        tls: Option<TlsTarget<'_>>,
         until: Instant,
     ) -> io::Result<Self> {
         Self::connect_to(&resolve(host, port, until)?, tls, until)
@@ -36,14 +42,14 @@ impl OutgoingStream {
     /// Like [`Self::connect`], for a host that has been resolved.
     pub(crate) fn connect_to(
         addresses: &[SocketAddr],
-        tls: Option<(&OutgoingTls, &str)>,
+        tls: Option<TlsTarget<'_>>,
         until: Instant,
     ) -> io::Result<Self> {
         let socket = connect_any(addresses, until)?;
         socket.set_nodelay(true)?;
-        let session = tls.map(|(tls, name)| {
-            let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
-            ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)
+        let session = tls.map(|tls| {
+            let name = ServerName::try_from(tls.name.to_owned()).map_err(io::Error::other)?;
+            ClientConnection::new(Arc::clone(tls.config), name).map_err(io::Error::other)
         });
         Ok(Self {
             socket: TimedSocket { socket, until },
@@ -99,16 +105,16 @@ pub(crate) fn certificates(pem: &[u8]) -> Certificates {
     CertificateDer::pem_slice_iter(pem).flatten().collect()
 }
 
-/// Builds a client TLS configuration that trusts `authorities`. `own` is the client's certificate chain and its private
-/// key in PEM format. An error describes a problem with that key.
+/// Builds a client TLS configuration that trusts `authorities`. The private key of `own` is in PEM format. An error
+/// describes a problem with that key.
 pub(crate) fn tls_config(
     authorities: Certificates,
-    own: Option<(Certificates, &[u8])>,
+    own: Option<ClientIdentity<&[u8]>>,
 ) -> Result<OutgoingTls, String> {
-    let read = |(chain, key)| {
+    let read = |ClientIdentity { chain, key }| {
         let key = PrivateKeyDer::from_pem_slice(key);
         let key = key.map_err(|_| "no private key in PEM format without a passphrase")?;
-        Ok::<_, &str>((chain, key))
+        Ok::<_, &str>(ClientIdentity { chain, key })
     };
     client_config(authorities, own.map(read).transpose()?, Arc::default())
         .map_err(|error| format!("it does not match the certificate: {error}"))

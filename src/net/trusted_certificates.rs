@@ -58,10 +58,16 @@ impl HostNames {
     }
 }
 
-/// Builds a TLS client configuration that trusts `trusted`. `own` is the client's certificate chain and private key.
+/// A client's certificate chain and its private key.
+pub(crate) struct ClientIdentity<Key> {
+    pub(crate) chain: Certificates,
+    pub(crate) key: Key,
+}
+
+/// Builds a TLS client configuration that trusts `trusted`.
 pub(crate) fn client_config(
     trusted: Certificates,
-    own: Option<(Certificates, PrivateKeyDer<'static>)>,
+    own: Option<ClientIdentity<PrivateKeyDer<'static>>>,
     host_names: Arc<HostNames>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(crypto::provider());
@@ -71,7 +77,7 @@ pub(crate) fn client_config(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
     Ok(Arc::new(match own {
-        Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
+        Some(own) => builder.with_client_auth_cert(own.chain, own.key)?,
         None => builder.with_no_client_auth(),
     }))
 }

@@ -398,7 +398,7 @@ fn event_line(event: &StoreEvent, gid: u64, unix_us: u64) -> WatchLine {
         }
         StoreEvent::CrawlStarted { class } => {
             watch_log::begin(&mut text, unix_us, gid, "lru_crawler");
-            watch_log::crawl(&mut text, *class, None);
+            watch_log::crawl_started(&mut text, *class);
             streams::SYSEVENTS
         }
         StoreEvent::CrawlFinished {
@@ -407,7 +407,7 @@ fn event_line(event: &StoreEvent, gid: u64, unix_us: u64) -> WatchLine {
             reclaimed,
         } => {
             watch_log::begin(&mut text, unix_us, gid, "lru_crawler");
-            watch_log::crawl(&mut text, *class, Some((*checked, *reclaimed)));
+            watch_log::crawl_finished(&mut text, *class, *checked, *reclaimed);
             streams::SYSEVENTS
         }
         StoreEvent::PageMoved { from, to } => {

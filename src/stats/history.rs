@@ -15,11 +15,33 @@ use super::events::EventLog;
 use super::latency::{LatencyCommand, LatencyTotals};
 use crate::util::named_enum::named_enum;
 
-/// For each of the three ring buffers: its number of points, and the seconds per point.
-const RINGS: [(usize, i64); 3] = [(900, 1), (360, 10), (1440, 60)];
+/// The number of points of a ring buffer, and the seconds per point.
+#[derive(Clone, Copy)]
+struct RingSize {
+    count_max: usize,
+    interval_s: i64,
+}
+
+const RINGS: [RingSize; 3] = [
+    RingSize {
+        count_max: 900,
+        interval_s: 1,
+    },
+    RingSize {
+        count_max: 360,
+        interval_s: 10,
+    },
+    RingSize {
+        count_max: 1440,
+        interval_s: 60,
+    },
+];
 
 // All rings together take at most 190 KiB.
-const _: () = assert!((RINGS[0].0 + RINGS[1].0 + RINGS[2].0) * size_of::<Point>() <= 190 << 10);
+const _: () = assert!(
+    (RINGS[0].count_max + RINGS[1].count_max + RINGS[2].count_max) * size_of::<Point>()
+        <= 190 << 10
+);
 
 named_enum! {
     /// A metric that every point records, with its name in `/api/v1/history`.
@@ -116,7 +138,7 @@ impl Span {
     /// Length of the time span and the interval between its points, both in seconds.
     pub const fn seconds(self) -> (i64, i64) {
         let (length_s, ring) = self.ring();
-        (length_s, RINGS[ring].1)
+        (length_s, RINGS[ring].interval_s)
     }
 }
 
@@ -134,7 +156,11 @@ struct PointRing {
 
 impl PointRing {
     /// Allocates the ring at its full size.
-    fn new((count_max, interval_s): (usize, i64)) -> Self {
+    fn new(size: RingSize) -> Self {
+        let RingSize {
+            count_max,
+            interval_s,
+        } = size;
         Self {
             points: VecDeque::with_capacity(count_max),
             count_max,
@@ -475,11 +501,15 @@ mod tests {
         record(&mut history, readings);
         let count = |span| history.points(span, 0).count();
         assert_eq!(count(Span::Minute), 60);
-        for (span, (ring_size, interval_s)) in [
+        for (span, ring) in [
             (Span::Quarter, RINGS[0]),
             (Span::Hour, RINGS[1]),
             (Span::Day, RINGS[2]),
         ] {
+            let RingSize {
+                count_max: ring_size,
+                interval_s,
+            } = ring;
             assert_eq!(count(span), ring_size);
             assert_eq!(span.seconds(), (ring_size as i64 * interval_s, interval_s));
             let times: Vec<i64> = history.points(span, 0).map(|p| p.unix_s).collect();

@@ -17,7 +17,7 @@ use crate::client::{ClientError, ClientResult};
 use crate::cluster::Node;
 use crate::limits::CERTIFICATE_FILE_SIZE_MAX;
 use crate::net::trusted_certificates::{
-    Certificates, HostNames, client_config, explain, explain_skipped,
+    Certificates, ClientIdentity, HostNames, client_config, explain, explain_skipped,
 };
 use crate::util::text_file;
 
@@ -60,7 +60,10 @@ impl ClientTls {
                 let key = PrivateKeyDer::from_pem_slice(&key).map_err(|error| {
                     ClientError::file(key_path)(format!("no private key: {error}"))
                 })?;
-                Some((certificates(path)?, key))
+                Some(ClientIdentity {
+                    chain: certificates(path)?,
+                    key,
+                })
             }
         };
         let host_names = Arc::default();

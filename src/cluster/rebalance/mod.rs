@@ -47,4 +47,4 @@ pub use node::{Carrier, Export, Host, LinkId, Shares, Summary};
 pub use plan::{NodeIndex, Plan, Routes, Scheme, ShareId};
 pub use quota::ClientId;
 pub use relay::{Next, Relay};
-pub use share::{Access, Admission, Permit};
+pub use share::{Access, Admission, KeyAccess, Permit};

@@ -32,6 +32,14 @@ pub enum Access {
     Overwrite,
 }
 
+/// A client's request for a key.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyAccess<'k> {
+    pub key: &'k [u8],
+    pub access: Access,
+    pub client: ClientId,
+}
+
 #[derive(Debug)]
 pub enum Admission {
     /// A write must keep its permit until it has been logged.
@@ -162,11 +170,17 @@ impl Share {
     /// a waker cannot wait.
     pub(super) fn admit(
         &mut self,
-        (key, access, client): (&[u8], Access, ClientId),
-        (now, is_silent): (Duration, bool),
+        request: KeyAccess<'_>,
+        now: Duration,
+        is_silent: bool,
         limits: &Limits,
         waker: &dyn Fn() -> Option<Waker>,
     ) -> Admission {
+        let KeyAccess {
+            key,
+            access,
+            client,
+        } = request;
         let is_read = access == Access::Read;
         let may_run = match self.state {
             State::Alone => true,

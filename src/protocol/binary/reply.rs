@@ -9,7 +9,8 @@ use super::{MAGIC_REPLY, ReplyHeader, Status};
 fn packet(
     out: &mut Vec<u8>,
     header: ReplyHeader,
-    (status, cas): (Status, u64),
+    status: Status,
+    cas: u64,
     [extras, key, value]: [&[u8]; 3],
     unsent_size: u32,
 ) {
@@ -34,26 +35,26 @@ fn packet(
 
 /// Appends a success reply without a body. `cas` is the item's new CAS value.
 pub fn done(out: &mut Vec<u8>, header: ReplyHeader, cas: u64) {
-    packet(out, header, (Status::Done, cas), [b"", b"", b""], 0);
+    packet(out, header, Status::Done, cas, [b"", b"", b""], 0);
 }
 
 pub fn error(out: &mut Vec<u8>, header: ReplyHeader, status: Status) {
-    packet(out, header, (status, 0), [b"", b"", status.text()], 0);
+    packet(out, header, status, 0, [b"", b"", status.text()], 0);
 }
 
 pub fn text(out: &mut Vec<u8>, header: ReplyHeader, text: &[u8]) {
-    packet(out, header, (Status::Done, 0), [b"", b"", text], 0);
+    packet(out, header, Status::Done, 0, [b"", b"", text], 0);
 }
 
 /// Appends the server's next message in a SASL exchange.
 pub fn challenge(out: &mut Vec<u8>, header: ReplyHeader, challenge: &[u8]) {
-    packet(out, header, (Status::Continue, 0), [b"", b"", challenge], 0);
+    packet(out, header, Status::Continue, 0, [b"", b"", challenge], 0);
 }
 
 /// Reply to `incr` and `decr`.
 pub fn number(out: &mut Vec<u8>, header: ReplyHeader, value: u64, cas: u64) {
     let value = value.to_be_bytes();
-    packet(out, header, (Status::Done, cas), [b"", b"", &value], 0);
+    packet(out, header, Status::Done, cas, [b"", b"", &value], 0);
 }
 
 /// Appends a hit without its value, which the caller appends. `key` is empty unless the request asked for it.
@@ -69,7 +70,8 @@ pub fn hit(
     packet(
         out,
         header,
-        (Status::Done, cas),
+        Status::Done,
+        cas,
         [&extras, key, b""],
         value_size,
     );
@@ -77,11 +79,11 @@ pub fn hit(
 
 /// Appends a miss that carries the key instead of the error text.
 pub fn miss_with_key(out: &mut Vec<u8>, header: ReplyHeader, key: &[u8]) {
-    packet(out, header, (Status::NotFound, 0), [b"", key, b""], 0);
+    packet(out, header, Status::NotFound, 0, [b"", key, b""], 0);
 }
 
 /// Appends one stat. An empty name and value terminate the list.
 pub fn stat(out: &mut Vec<u8>, header: ReplyHeader, name: &str, value: &[u8]) {
     let name = name.as_bytes();
-    packet(out, header, (Status::Done, 0), [b"", name, value], 0);
+    packet(out, header, Status::Done, 0, [b"", name, value], 0);
 }

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use crate::config::cluster::ClientCredentials;
 use crate::net::outgoing::{self, OutgoingTls};
-use crate::net::trusted_certificates::{Certificates, explain_skipped};
+use crate::net::trusted_certificates::{Certificates, ClientIdentity, explain_skipped};
 use crate::start_error::StartError;
 use crate::util::{atomic_file, text_file};
 
@@ -46,7 +46,7 @@ impl CredentialFiles<'_> {
         let option = &format!("{}-key", self.option);
         let key = text_file::read(key_path, FILE_SIZE_MAX);
         let key = key.map_err(|error| StartError::file(option, key_path, error))?;
-        outgoing::tls_config(authorities, Some((chain, &key)))
+        outgoing::tls_config(authorities, Some(ClientIdentity { chain, key: &key }))
             .map_err(|error| StartError::file(option, key_path, error))
     }
 

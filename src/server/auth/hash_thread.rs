@@ -36,7 +36,7 @@ impl HashRequest {
 
     /// The client's address. For IPv6 this is its /64 network, because a client can use any address in it.
     fn network(&self) -> Option<IpAddr> {
-        self.info.accepted.peer.map(|(ip, _)| match ip {
+        self.info.accepted.peer.map(|peer| match peer.ip {
             IpAddr::V4(ip) => IpAddr::V4(ip),
             IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
         })

@@ -198,7 +198,7 @@ impl EtcdList {
             if !removed.is_empty() {
                 writes.push(put(&record_key, &record_removal(past.removed, &removed), 0));
             }
-            if self.client.commit((&key, found.revision), &writes)? == Transaction::Applied {
+            if self.client.commit(&key, found.revision, &writes)? == Transaction::Applied {
                 self.lease = joined.map(|(lease, _)| lease).or(self.lease);
                 self.follow(new, list, endpoint);
                 return Ok(());
@@ -270,8 +270,8 @@ impl EtcdList {
         }
         let (lease, write) = self.lease_running_key(endpoint.node(), shared)?;
         // Mark this node as running only if the list is still unchanged: a change may have removed this node.
-        let list = (&*list_key(&self.prefix), found.revision);
-        if self.client.commit(list, &[write])? == Transaction::Applied {
+        let key = list_key(&self.prefix);
+        if self.client.commit(&key, found.revision, &[write])? == Transaction::Applied {
             self.lease = Some(lease);
         }
         Ok(())
@@ -288,7 +288,7 @@ impl EtcdList {
         // Ignore errors: if etcd is unreachable, the next read reports it.
         let _ = self
             .client
-            .commit((&list_key(&self.prefix), found.revision), &[write]);
+            .commit(&list_key(&self.prefix), found.revision, &[write]);
     }
 
     fn follow(&mut self, new: NodeList, list: &mut ServedList, endpoint: &ConfigEndpoint) {

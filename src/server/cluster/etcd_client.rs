@@ -186,7 +186,8 @@ impl EtcdClient {
     /// Applies all writes in one transaction if `key` still has this revision, where 0 means that it must not exist.
     pub(super) fn commit(
         &mut self,
-        (key, revision): (&str, i64),
+        key: &str,
+        revision: i64,
         writes: &[Value],
     ) -> Result<Transaction, EtcdError> {
         let request = json!({

@@ -152,7 +152,7 @@ fn name_of<N: Copy>(all: &[N], number: u8) -> N {
 #[derive(Debug)]
 pub(crate) struct AcceptInfo {
     /// Address and port, which take 12 bytes less than a `SocketAddr`. `None` for unix sockets.
-    pub(crate) peer: Option<(IpAddr, u16)>,
+    pub(crate) peer: Option<PeerAddress>,
     /// The local address, if the listener accepts on all addresses.
     pub(crate) local: Option<IpAddr>,
     pub(crate) listener: Arc<ListenerInfo>,
@@ -291,7 +291,7 @@ impl ConnectionInfo {
     }
 
     pub(crate) fn host(&self) -> Host {
-        Host::of_peer(self.accepted.peer)
+        Host::of_peer(self.accepted.peer.map(|peer| peer.ip))
     }
 
     /// Must be called when the stream gets TLS, before its first request.
@@ -323,7 +323,7 @@ impl ConnectionInfo {
         IntervalCounts {
             requests,
             opened: (!self.is_counted.swap(true, Ordering::Relaxed)).into(),
-            busiest_connection: (requests, self.accepted.peer.map_or(0, |(_, port)| port)),
+            busiest_connection: (requests, self.accepted.peer.map_or(0, |peer| peer.port)),
         }
     }
 
@@ -718,10 +718,32 @@ impl ConnectionTable {
     }
 }
 
+/// The address of a TCP client.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PeerAddress {
+    pub(crate) ip: IpAddr,
+    pub(crate) port: u16,
+}
+
+impl From<SocketAddr> for PeerAddress {
+    fn from(address: SocketAddr) -> Self {
+        Self {
+            ip: address.ip(),
+            port: address.port(),
+        }
+    }
+}
+
+impl From<PeerAddress> for SocketAddr {
+    fn from(peer: PeerAddress) -> Self {
+        Self::new(peer.ip, peer.port)
+    }
+}
+
 /// Address and port for logs. Clients of unix sockets have none.
-pub(crate) fn ip_and_port(address: Option<(IpAddr, u16)>) -> (String, u16) {
+pub(crate) fn ip_and_port(address: Option<PeerAddress>) -> (String, u16) {
     match address {
-        Some((ip, port)) => (ip.to_string(), port),
+        Some(peer) => (peer.ip.to_string(), peer.port),
         None => ("unix".to_owned(), 0),
     }
 }
@@ -738,7 +760,7 @@ mod tests {
         AcceptInfo {
             peer: peer
                 .map(|peer| peer.parse::<SocketAddr>().unwrap())
-                .map(|peer| (peer.ip(), peer.port())),
+                .map(PeerAddress::from),
             local: local.map(|local| local.parse().unwrap()),
             listener: ListenerInfo::new(ListenerId::default(), bound_address, Dialect::Auto, None),
             assignment: Assignment::provisional(1),

@@ -247,8 +247,8 @@ impl<'a> LinkCarrier<'a> {
             return writer.fetch(&how, |fetched| matches!(fetched, Fetched::Hit(_))) == Some(true);
         }
         let plain = self.plain_for_margin(head, value);
-        let fills = (&self.items.fills, head.is_fill);
-        let is_stored = shared.write_value(key, plain.as_ref().unwrap_or(value), Mark::None, fills);
+        let value = plain.as_ref().unwrap_or(value);
+        let is_stored = shared.write_value(key, value, Mark::None, &self.items.fills, head.is_fill);
         self.mark_if_stale(key, head);
         is_stored
     }
@@ -388,7 +388,8 @@ impl Carrier for LinkCarrier<'_> {
         &mut self,
         id: ShareId,
         key: &[u8],
-        (cause, epoch_s): (Cause, i64),
+        cause: Cause,
+        epoch_s: i64,
         out: &mut Vec<u8>,
     ) -> Export {
         let share = self.items.shares.entry(id).or_default();

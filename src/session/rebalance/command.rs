@@ -47,8 +47,15 @@ impl Session {
             _ if ctx.client == 0 => ProtocolError::Unknown,
             Some(_) => ProtocolError::PairHasNoNodeList,
             None => {
-                let uploads = (&shared.rebalance.uploads, UPLOAD_COUNT_MAX);
-                return self.receive_message(ctx, request, rest, uploads, Self::begin_move);
+                let uploads = &shared.rebalance.uploads;
+                return self.receive_message(
+                    ctx,
+                    request,
+                    rest,
+                    uploads,
+                    UPLOAD_COUNT_MAX,
+                    Self::begin_move,
+                );
             }
         };
         self.skip(ctx, request.block_size() as u64, |ctx| {

@@ -5,7 +5,7 @@
 
 use std::task::Waker;
 
-use crate::cluster::rebalance::{Access, Admission};
+use crate::cluster::rebalance::{Access, Admission, KeyAccess};
 use crate::protocol::binary::Status;
 use crate::protocol::request::{KeyRequest, Operation};
 use crate::protocol::text::reply;
@@ -61,8 +61,12 @@ impl RequestContext<'_> {
             return None;
         }
         let (shared, waker) = (self.shared(), || self.waker_if_any());
-        match (shared.rebalance.shares).admit((key, access_of(operation), self.fd), shared, &waker)
-        {
+        let request = KeyAccess {
+            key,
+            access: access_of(operation),
+            client: self.fd,
+        };
+        match shared.rebalance.shares.admit(request, shared, &waker) {
             Admission::Serve(permit) => {
                 let permit = permit.filter(|permit| !self.permits.contains(permit));
                 self.permits.extend(permit);

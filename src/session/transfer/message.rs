@@ -92,7 +92,8 @@ impl Session {
         ctx: &mut RequestContext<'_>,
         request: &OtherRequest<'_>,
         rest: &[u8],
-        (uploads, count_max): (&Arc<()>, usize),
+        uploads: &Arc<()>,
+        count_max: usize,
         answer: Answer,
     ) -> SessionStep {
         let (head_size, block_size) = (request.head_size, request.block_size());

@@ -180,13 +180,14 @@ impl Shared {
         key: &[u8],
         value: &Value,
         mark: Mark,
-        (fills, is_fill): (&Fills, bool),
+        fills: &Fills,
+        is_fill: bool,
     ) -> bool {
         let size = key.len() + value.data.len();
         let mut compress = Compress::Later;
         match &value.form {
             Form::Compressed(dictionary) => {
-                return self.write_compressed(key, value, dictionary.as_ref(), (mark, fills));
+                return self.write_compressed(key, value, dictionary.as_ref(), mark, fills);
             }
             Form::LeftPlain => {
                 fills.count_dense(size);
@@ -207,7 +208,8 @@ impl Shared {
         key: &[u8],
         value: &Value,
         dictionary: Option<&Dictionary>,
-        (mark, fills): (Mark, &Fills),
+        mark: Mark,
+        fills: &Fills,
     ) -> bool {
         let Some(hashed) = self.checked_key(key) else {
             return false;
@@ -234,7 +236,7 @@ impl Shared {
                     form: Form::Plain,
                     ..*value
                 };
-                self.write_value(key, &plain, mark, (fills, true))
+                self.write_value(key, &plain, mark, fills, true)
             }
             PeerPut::Invalid => {
                 writer.delete(&Delete::default());

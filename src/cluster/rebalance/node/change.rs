@@ -11,8 +11,7 @@ use crate::own_keys::is_own_key;
 use crate::rebalance::limits::{Limits, Safeguard};
 use crate::rebalance::message::{ChangeStatus, Ending, SavedChange, Unlink};
 use crate::rebalance::plan::{Listed, NodeIndex, Plan, Routes, ShareId, Side};
-use crate::rebalance::quota::ClientId;
-use crate::rebalance::share::{Access, Admission, Changes, Share, State};
+use crate::rebalance::share::{Access, Admission, Changes, KeyAccess, Share, State};
 
 /// Keeps sums of times from overflowing.
 const TAKEOVER_MAX: Duration = Duration::from_secs(1 << 32);
@@ -234,12 +233,13 @@ impl Change {
 
     pub(super) fn admit(
         &mut self,
-        (key, access, client): (&[u8], Access, ClientId),
+        request: KeyAccess<'_>,
         id: Option<ShareId>,
         now: Duration,
         limits: &Limits,
         waker: &dyn Fn() -> Option<Waker>,
     ) -> Admission {
+        let KeyAccess { key, access, .. } = request;
         // When replication resumes, an older write that a failover node has taken would replace this one.
         if access != Access::Read
             && self.has_restarted
@@ -253,7 +253,7 @@ impl Change {
         }
         let is_silent = self.link.is_some_and(|link| link.is_silent(now, limits));
         if let Some(share) = id.and_then(|id| self.shares.get_mut(&id)) {
-            return share.admit((key, access, client), (now, is_silent), limits, waker);
+            return share.admit(request, now, is_silent, limits, waker);
         }
         if access != Access::Read
             && self.is_failover(key)

@@ -72,7 +72,7 @@ impl Sender<'_> {
     fn send(&mut self, key: Box<[u8]>, cause: Cause, outgoing: &mut Outgoing, taken: &mut Taken) {
         let out = &mut taken.batch.items;
         let before = out.len();
-        let export = (self.carrier).export(taken.share, &key, (cause, self.epoch_s), out);
+        let export = (self.carrier).export(taken.share, &key, cause, self.epoch_s, out);
         self.size_left = self.size_left.saturating_sub(out.len() - before);
         self.count_left -= 1;
         match (export, cause) {
@@ -150,7 +150,7 @@ impl<C: Clone + Default + Eq> Shares<C> {
                 view.flush(id, prefix, host);
             }
             counts.rejected += carrier.import(id, &batch.items, epoch_s)?;
-            self.visit(id, |share| self.receive(&view, (id, share), &batch, host))?;
+            self.visit(id, |share| self.receive(&view, id, share, &batch, host))?;
         }
         if !exchange.unlinks.is_empty() {
             (self.change.lock().as_mut()?).unlink(&exchange.unlinks, host, &self.limits);
@@ -232,7 +232,8 @@ impl<C: Clone + Default + Eq> Shares<C> {
     fn receive(
         &self,
         view: &Arc<View>,
-        (id, share): (ShareId, &mut Share),
+        id: ShareId,
+        share: &mut Share,
         batch: &Batch,
         host: &impl Host,
     ) {

@@ -23,7 +23,7 @@ use super::limits::{Limits, Safeguard};
 use super::message::{Ending, NODE_COUNT_MAX, Refusal, Reply, Request, SavedChange, Status};
 use super::plan::{Listed, NodeIndex, Plan, Scheme, ShareId};
 use super::quota::ClientId;
-use super::share::{Access, Admission};
+use super::share::{Access, Admission, KeyAccess};
 use crate::own_keys::{NODE_CHANGE, is_own_key};
 use crate::replication::{Cause, Items, Recovery};
 use crate::{Node, NodeList};
@@ -63,7 +63,8 @@ pub trait Carrier {
         &mut self,
         share: ShareId,
         key: &[u8],
-        how: (Cause, i64),
+        cause: Cause,
+        epoch_s: i64,
         out: &mut Vec<u8>,
     ) -> Export;
     /// Applies what the other node has exported. Returns how many items were deleted because they could not be stored,
@@ -131,15 +132,14 @@ impl<C: Clone + Default + Eq> Shares<C> {
     /// Decides whether a client's request may run. `waker` returns `None` if the request cannot wait.
     pub fn admit(
         &self,
-        (key, access, client): (&[u8], Access, ClientId),
+        request: KeyAccess<'_>,
         host: &impl Host<Cursor = C>,
         waker: &dyn Fn() -> Option<Waker>,
     ) -> Admission {
-        let admit = |change: &mut Change, id| {
-            change.admit((key, access, client), id, host.now(), &self.limits, waker)
-        };
-        let is_write = access != Access::Read;
-        let admission = self.with_share(key, is_write, admit);
+        let admit =
+            |change: &mut Change, id| change.admit(request, id, host.now(), &self.limits, waker);
+        let is_write = request.access != Access::Read;
+        let admission = self.with_share(request.key, is_write, admit);
         admission.unwrap_or(Admission::Serve(None))
     }
 

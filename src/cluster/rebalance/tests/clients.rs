@@ -8,7 +8,7 @@ use super::oracle::{Entry, Verdict};
 use super::world::{Fault, KEY_COUNT, KEYS, POLL_MAX, REPLICATED_PREFIX, World, ticks};
 use crate::NodeList;
 use crate::placement::Placement;
-use crate::rebalance::{Access, Admission, ListOrigin, Permit, Reply, Request};
+use crate::rebalance::{Access, Admission, KeyAccess, ListOrigin, Permit, Reply, Request};
 use crate::replication::{Change, Items, Mark};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -190,10 +190,13 @@ impl World {
         {
             return Task::Send(key, operation);
         }
+        let request = KeyAccess {
+            key: KEYS[key],
+            access: operation.access(),
+            client: client as u64,
+        };
         let admission = match node.is_gated.get() {
-            true => node
-                .shares
-                .admit((KEYS[key], operation.access(), client as u64), node, &waker),
+            true => node.shares.admit(request, node, &waker),
             false => Admission::Serve(None),
         };
         match admission {

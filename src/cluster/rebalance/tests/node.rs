@@ -140,7 +140,8 @@ impl Carrier for LinkCarrier<'_> {
         &mut self,
         share: ShareId,
         key: &[u8],
-        (_, epoch_s): (Cause, i64),
+        _: Cause,
+        epoch_s: i64,
         out: &mut Vec<u8>,
     ) -> Export {
         let (key, mut pins) = (key_index(key), self.0.pins.borrow_mut());

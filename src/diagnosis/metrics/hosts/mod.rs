@@ -87,8 +87,8 @@ pub(crate) enum Host {
 }
 
 impl Host {
-    pub(crate) fn of_peer(peer: Option<(IpAddr, u16)>) -> Self {
-        peer.map_or(Self::Unix, |(ip, _)| Self::Ip(ip))
+    pub(crate) fn of_peer(ip: Option<IpAddr>) -> Self {
+        ip.map_or(Self::Unix, Self::Ip)
     }
 }
 
@@ -199,14 +199,20 @@ impl HostRow {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HostShare {
+    pub(crate) host: Host,
+    pub(crate) percent: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct HostTable {
     rows: BTreeMap<Host, HostRow>,
     /// The length of the last complete interval, and all its requests.
     interval_s: u32,
     interval_requests: u64,
-    /// The host that opened the most connections in the last interval that had any, and its share in percent.
-    pub(crate) top_opener: Option<(Host, u64)>,
+    /// The host that opened the most connections in the last interval that had any.
+    pub(crate) top_opener: Option<HostShare>,
 }
 
 impl HostTable {
@@ -236,7 +242,10 @@ impl HostTable {
         self.interval_s = interval_s;
         self.interval_requests = requests.max(total.requests);
         if let Some((host, opened)) = self.top(|row| row.last.map_or(0, |last| last.opened)) {
-            self.top_opener = Some((host, 100 * opened / total.opened));
+            self.top_opener = Some(HostShare {
+                host,
+                percent: 100 * opened / total.opened,
+            });
         }
         let load = self.load();
         self.trim();

@@ -45,7 +45,8 @@ fn closed_connections_and_datagrams_count_towards_the_shares() {
     let load = table.end_interval(reading, 0, 10, 10);
     assert_eq!(load.busiest, "10.0.0.66");
     assert_eq!((load.busiest_requests, load.requests), (950, 1000));
-    assert_eq!(table.top_opener, Some((host(66), 90)));
+    let opener = table.top_opener.unwrap();
+    assert_eq!((opener.host, opener.percent), (host(66), 90));
 
     let load = table.end_interval(closed([(host(2), plain(50, 19))]), 1000, 10, 20);
     assert_eq!(load.busiest, "10.0.0.2:7");

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::MEMORY_S;
-use crate::diagnosis::metrics::hosts::Host;
+use crate::diagnosis::metrics::hosts::{Host, HostShare};
 use crate::diagnosis::metrics::table::stats_table;
 use crate::stats::window::Window;
 
@@ -131,10 +131,10 @@ impl Connections {
         });
     }
 
-    pub(crate) fn report(&self, top_opener: Option<(Host, u64)>, now_s: u32) -> ConnectionMetrics {
+    pub(crate) fn report(&self, top_opener: Option<HostShare>, now_s: u32) -> ConnectionMetrics {
         ConnectionMetrics {
-            opener: top_opener.map(|(host, _)| host.to_string()),
-            opener_percent: top_opener.map(|(_, percent)| percent),
+            opener: top_opener.map(|it| it.host.to_string()),
+            opener_percent: top_opener.map(|it| it.percent),
             descriptor_shortages: self.descriptor_shortages.count(now_s),
             queue_overflows: self.queue_overflows.count(now_s),
             ..self.connection_counts.clone()

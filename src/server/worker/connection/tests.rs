@@ -27,7 +27,7 @@ fn accept(server: &TestServer, socket: OwnedFd) -> Connection {
     options.set_nonblocking(true).unwrap();
     let peer = options.peer_addr().unwrap().as_socket();
     let accepted = AcceptInfo {
-        peer: peer.map(|peer| (peer.ip(), peer.port())),
+        peer: peer.map(Into::into),
         local: None,
         listener: ListenerInfo::new(
             ListenerId::default(),
