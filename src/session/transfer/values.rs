@@ -278,7 +278,8 @@ impl Shared {
             self.store.compress_loaded(&key, data.len(), writer.now);
         }
         if status == PutStatus::Stored && idle_s > 0 {
-            // The engine's lock for this key keeps clients from writing it meanwhile.
+            // No client can have written the key meanwhile: replication holds the engine's lock for it, and a rebalance
+            // imports only into a share that does not have the turn.
             self.store.backdate(&key, idle_s, writer.now);
         }
         status == PutStatus::Stored
