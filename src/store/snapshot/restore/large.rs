@@ -3,7 +3,7 @@
 use larder_base::time::Now;
 use larder_base::uptime::Uptime;
 
-use super::super::format::{Form, Record};
+use super::super::format::{Form, InvalidContents, Record};
 use super::link::LiveItem;
 use crate::Store;
 use crate::api::{HashedKey, PutStatus, Upload};
@@ -34,23 +34,26 @@ struct Target<'s> {
 }
 
 impl<'s> LargeValue<'s> {
-    /// Also returns the bytes of `first_part` that must be added. `None` if they are invalid.
+    /// Also returns the bytes of `first_part` that must be added.
     pub(super) fn new<'b>(
         store: &'s Store,
         record: &Record<'_>,
         first_part: &'b [u8],
-    ) -> Option<(Self, &'b [u8])> {
+    ) -> Result<(Self, &'b [u8]), InvalidContents> {
         let stored_size = record.head.value_size;
         let (blocks, rest) = match record.form {
             Form::Plain => (None, first_part),
             Form::Compressed => {
-                let (blocks, rest) = ForeignBlocks::begin(first_part, stored_size)?;
+                let (blocks, rest) = ForeignBlocks::begin(first_part, stored_size)
+                    .ok_or(InvalidContents::CompressedValue)?;
                 (Some(blocks), rest)
             }
         };
         let value = Self {
             stored_size,
-            missing: (stored_size as usize).checked_sub(first_part.len() - rest.len())?,
+            missing: (stored_size as usize)
+                .checked_sub(first_part.len() - rest.len())
+                .ok_or(InvalidContents::ValueSize)?,
             blocks,
             target: Target {
                 store,
@@ -60,7 +63,7 @@ impl<'s> LargeValue<'s> {
                 upload: Err(PutStatus::NotStored),
             },
         };
-        Some((value, rest))
+        Ok((value, rest))
     }
 
     pub(super) fn plain_size(&self) -> u32 {
@@ -87,22 +90,32 @@ impl<'s> LargeValue<'s> {
         }
     }
 
-    /// Returns `None` if the part is invalid.
-    pub(super) fn add(&mut self, part: &[u8], now: Now) -> Option<()> {
-        self.missing = self.missing.checked_sub(part.len())?;
+    pub(super) fn add(&mut self, part: &[u8], now: Now) -> Result<(), InvalidContents> {
+        self.missing = self
+            .missing
+            .checked_sub(part.len())
+            .ok_or(InvalidContents::ValueSize)?;
         let target = &mut self.target;
         if let Some(blocks) = &mut self.blocks {
             if !target.is_compressed && target.upload.is_ok() {
-                return blocks.decompress(part, |plain| target.write(plain, now));
+                return blocks
+                    .decompress(part, |plain| target.write(plain, now))
+                    .ok_or(InvalidContents::CompressedValue);
             }
-            blocks.check(part)?;
+            blocks.check(part).ok_or(InvalidContents::CompressedValue)?;
         }
         target.write(part, now);
-        Some(())
+        Ok(())
     }
 
-    pub(super) fn is_complete(&self) -> bool {
-        self.missing == 0 && self.blocks.as_ref().is_none_or(ForeignBlocks::is_complete)
+    pub(super) fn check_complete(&self) -> Result<(), InvalidContents> {
+        if self.missing > 0 {
+            Err(InvalidContents::ValueSize)
+        } else if self.blocks.as_ref().is_none_or(ForeignBlocks::is_complete) {
+            Ok(())
+        } else {
+            Err(InvalidContents::CompressedValue)
+        }
     }
 
     /// Links the complete item, and returns the result with its key. `None` if the item was skipped.

@@ -5,7 +5,9 @@ use std::ops::Range;
 
 use larder_base::time::Now;
 
-use super::super::format::{Block, Form, ItemFlags, Record, RecordKind, SnapshotError};
+use super::super::format::{
+    Block, Form, InvalidContents, ItemFlags, Record, RecordKind, SnapshotError,
+};
 use super::super::overflow::{Cutoff, RecentItems};
 use super::large::LargeValue;
 use super::link::{LiveItem, Outcome, Value};
@@ -74,36 +76,39 @@ impl<'r> Loader<'r> {
         let mut block = std::mem::take(&mut self.block);
         block.read(input)?;
         let flushed = self.restore.shift.flushed_sequence(block.shard);
-        let flushed = flushed.ok_or(SnapshotError::Contents)?;
+        let flushed = flushed.ok_or(InvalidContents::Shard)?;
         let contents = block.plain_contents()?;
-        let stored = match block.kind {
-            RecordKind::Items => self.store_items(&contents, flushed, now),
+        match block.kind {
+            RecordKind::Items => self.store_items(&contents, flushed, now)?,
             RecordKind::Begin => {
-                let begun = self.begin_item(&contents, flushed, now);
-                let mut large = begun.ok_or(SnapshotError::Contents)?;
+                let mut large = self.begin_item(&contents, flushed, now)?;
                 while input.stream_position()? < span.end {
                     block.read(input)?;
-                    large
-                        .add(&block.plain_contents()?, now)
-                        .ok_or(SnapshotError::Contents)?;
+                    large.add(&block.plain_contents()?, now)?;
                 }
-                self.finish_large(large, now)
+                self.finish_large(large, now)?;
             }
-            _ => None,
-        };
+            _ => return Err(InvalidContents::BlockOrder.into()),
+        }
         self.block = block;
-        stored.ok_or(SnapshotError::Contents)
+        Ok(())
     }
 
-    /// Like all that follow, this returns `None` if the input is invalid.
-    fn store_items(&mut self, mut input: &[u8], flushed: u64, now: Now) -> Option<()> {
+    fn store_items(
+        &mut self,
+        mut input: &[u8],
+        flushed: u64,
+        now: Now,
+    ) -> Result<(), InvalidContents> {
         let mut batch = Batch::with_capacity(BATCH_COUNT);
         while !input.is_empty() {
             let record = self.read_record(&mut input)?;
-            let bytes = input.split_off(..record.head.value_size as usize)?;
+            let bytes = input
+                .split_off(..record.head.value_size as usize)
+                .ok_or(InvalidContents::ValueSize)?;
             if record.head.flags.has(ItemFlags::ON_FLASH) {
                 if record.form != Form::Plain || record.head.value_size != FlashPlace::SIZE {
-                    return None;
+                    return Err(InvalidContents::FlashStub);
                 }
             } else if record.form == Form::Compressed
                 && let Some(layout) = Layout::read(bytes)
@@ -132,24 +137,25 @@ impl<'r> Loader<'r> {
             }
         }
         self.store_batch(&mut batch, now);
-        Some(())
+        Ok(())
     }
 
     #[inline(always)]
-    fn read_record<'b>(&self, input: &mut &'b [u8]) -> Option<Record<'b>> {
-        Record::read(input, self.restore.shift.end.source.is_some())
+    fn read_record<'b>(&self, input: &mut &'b [u8]) -> Result<Record<'b>, InvalidContents> {
+        Record::read(input, self.restore.shift.end.source.is_some()).ok_or(InvalidContents::Record)
     }
 
     /// Makes sure that a get will be able to decompress a value.
     #[inline(always)]
-    fn check<'b>(&self, record: &Record<'_>, bytes: &'b [u8]) -> Option<Value<'b>>
+    fn check<'b>(&self, record: &Record<'_>, bytes: &'b [u8]) -> Result<Value<'b>, InvalidContents>
     where
         'r: 'b,
     {
         if record.form == Form::Plain {
-            return Some(Value::Plain(bytes));
+            return Ok(Value::Plain(bytes));
         }
-        Some(match self.restore.dictionaries.check(bytes)? {
+        let checked = self.restore.dictionaries.check(bytes);
+        Ok(match checked.ok_or(InvalidContents::CompressedValue)? {
             CompressedValue::Small(small) => Value::Small(small),
             CompressedValue::Blocks(blocks) => Value::Large(blocks),
         })
@@ -349,11 +355,16 @@ impl<'r> Loader<'r> {
         self.cutoff = overflow.cutoff();
     }
 
-    fn begin_item(&mut self, mut input: &[u8], flushed: u64, now: Now) -> Option<LargeValue<'r>> {
+    fn begin_item(
+        &mut self,
+        mut input: &[u8],
+        flushed: u64,
+        now: Now,
+    ) -> Result<LargeValue<'r>, InvalidContents> {
         let record = self.read_record(&mut input)?;
         // A flash stub is never large.
         if record.head.flags.has(ItemFlags::ON_FLASH) {
-            return None;
+            return Err(InvalidContents::FlashStub);
         }
         self.begin_large(&record, input, flushed, now)
     }
@@ -364,7 +375,7 @@ impl<'r> Loader<'r> {
         first_part: &[u8],
         flushed: u64,
         now: Now,
-    ) -> Option<LargeValue<'r>> {
+    ) -> Result<LargeValue<'r>, InvalidContents> {
         let (mut large, rest) = LargeValue::new(self.store, record, first_part)?;
         let plain_size = large.plain_size();
         let is_compressed = record.form == Form::Compressed && self.keeps_large(plain_size);
@@ -380,18 +391,16 @@ impl<'r> Loader<'r> {
             large.begin_upload(&item, size, is_compressed.then_some(layout), now);
         }
         large.add(rest, now)?;
-        Some(large)
+        Ok(large)
     }
 
-    fn finish_large(&mut self, mut large: LargeValue<'_>, now: Now) -> Option<()> {
-        if !large.is_complete() {
-            return None;
-        }
+    fn finish_large(&mut self, mut large: LargeValue<'_>, now: Now) -> Result<(), InvalidContents> {
+        large.check_complete()?;
         let size = large.plain_size() as usize;
         if let Some((status, key)) = large.link(self.restore.shift.started_at, now) {
             self.finish_plain(status, &self.store.key(&key), size, now);
         }
-        Some(())
+        Ok(())
     }
 
     fn count(&mut self, status: PutStatus) {
