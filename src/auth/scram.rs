@@ -11,9 +11,9 @@
 //! server  v=SIGNATURE
 //! ```
 //!
-//! The cryptography comes from `ring`, `subtle` and `stringprep`. The rsasl crate is not used because it generates its
-//! own nonces, so the RFC's test vectors cannot be run. It also compares keys in variable time, and blocks the caller
-//! while it hashes.
+//! The cryptography comes from `aws-lc-rs`, `subtle` and `stringprep`. The rsasl crate is not used because it generates
+//! its own nonces, so the RFC's test vectors cannot be run. It also compares keys in variable time, and blocks the
+//! caller while it hashes.
 
 use std::fmt;
 

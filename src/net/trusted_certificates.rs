@@ -131,8 +131,8 @@ pub(crate) fn explain(error: &Error) -> String {
             ),
             _,
         ) => {
-            "the certificate or its chain is signed with an unsupported algorithm, such as ECDSA with SHA-512, \
-             P-521 or SHA-1; reissue it with SHA-256 or SHA-384, from a CA with RSA, P-256 or P-384"
+            "the certificate or its chain is signed with an unsupported algorithm, such as SHA-1 or Ed448; \
+             reissue it with SHA-256, SHA-384 or SHA-512, from a CA with RSA, ECDSA or Ed25519"
         }
         (_, Some(webpki::Error::CaUsedAsEndEntity)) => {
             "the certificate is a CA certificate (basicConstraints CA:TRUE); reissue it with CA:FALSE, or add \

@@ -301,7 +301,7 @@ def inside(deb, root):
     for name in ("usr/bin/larderd", "usr/bin/larder", SETTINGS, "etc/default/larder-backup", WANTS):
         check(root.exists(name), f"{name} is installed")
     notices = (root.path / "usr/share/doc/larder/THIRD-PARTY-NOTICES").read_text()
-    check("======== ring " in notices and "======== proptest " not in notices, "the notices are those of the linked crates")
+    check("======== aws-lc-sys " in notices and "======== proptest " not in notices, "the notices are those of the linked crates")
     check(not root.exists(TIMER_WANTS), "backups are disabled")
     accounts = root.run("getent", "passwd", "larder")
     check(accounts.startswith("larder:"), "there is an account")

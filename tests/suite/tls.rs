@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, HandshakeKind, RootCertStore, StreamOwned};
+use rustls::{
+    ClientConfig, ClientConnection, HandshakeKind, NamedGroup, RootCertStore, StreamOwned,
+};
 
 use crate::admin::admin_address;
 use crate::support::cli::{larder_fails, larder_ok};
@@ -139,6 +141,17 @@ fn a_slow_reader_gets_all_replies_over_tls() {
     for _ in 0..count {
         expect(&mut stream, &reply);
     }
+}
+
+#[test]
+fn the_key_exchange_is_post_quantum_also_with_the_system_call_filter() {
+    let authority = Authority::new();
+    let words = format!("{},drop_privileges", authority.words());
+    let server = Server::start(&["-Z", "-o", &words]);
+    let mut stream = connect(&authority.client(None), server.address());
+    ask(&mut stream, b"mn\r\n", b"MN\r\n");
+    let group = stream.conn.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), NamedGroup::X25519MLKEM768);
 }
 
 #[test]
@@ -397,11 +410,7 @@ fn client_certificates_that_only_openssl_accepts_are_explained() {
     };
     let words = format!("{},ssl_verify_mode=2", authority.words());
     for (digest, extension, cause) in [
-        (
-            "sha512",
-            "extendedKeyUsage=clientAuth",
-            "ECDSA with SHA-512",
-        ),
+        ("sha1", "extendedKeyUsage=clientAuth", "such as SHA-1"),
         ("sha256", "basicConstraints=CA:TRUE", "CA:TRUE"),
     ] {
         sign(digest, extension);
@@ -411,10 +420,12 @@ fn client_certificates_that_only_openssl_accepts_are_explained() {
         assert!(wait_until(is_logged), "{}", server.log());
         assert!(server.log().contains(cause), "{}", server.log());
     }
-    // The message offers this fix for CA:TRUE.
+    // The messages offer these fixes.
     let both = ["ca.pem", "app.pem"].map(|name| fs::read(here.join(name)).unwrap());
     fs::write(here.join("ca.pem"), both.concat()).unwrap();
     let server = Server::start(&["-Z", "-o", &words]);
+    assert!(is_served(&authority.client(Some("app")), server.address()));
+    sign("sha512", "extendedKeyUsage=clientAuth");
     assert!(is_served(&authority.client(Some("app")), server.address()));
 }
 
@@ -501,13 +512,15 @@ fn unsupported_and_encrypted_keys_are_explained() {
     needs!("openssl");
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path();
-    let supported = "RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519";
+    let supported = "RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
     for (key, message) in [
-        ("ec -pkeyopt ec_paramgen_curve:P-521 -nodes", supported),
+        ("ec -pkeyopt ec_paramgen_curve:secp256k1 -nodes", supported),
+        ("rsa:1024 -nodes", supported),
         ("rsa-pss -nodes", supported),
         ("ed448 -nodes", supported),
         ("rsa:2048 -passout pass:secret", "the key is encrypted"),
         ("ec -pkeyopt ec_paramgen_curve:P-384 -nodes", ""),
+        ("ec -pkeyopt ec_paramgen_curve:P-521 -nodes", ""),
         ("ed25519 -nodes", ""),
         ("rsa:4096 -nodes", ""),
     ] {

@@ -785,7 +785,8 @@ fn change_hash_sample(meta: &mut [u8]) {
     let (_, rest): (Beginning, _) = postcard::take_from_bytes(&described[16..]).expect("fields");
     let at = described.len() - rest.len();
     described[at] ^= 1;
-    digest.copy_from_slice(ring::digest::digest(&ring::digest::SHA256, described).as_ref());
+    digest
+        .copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, described).as_ref());
 }
 
 impl Setup {

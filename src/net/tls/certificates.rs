@@ -305,7 +305,7 @@ fn authorities(path: &Path, warnings: &mut Vec<String>) -> Result<Authorities, T
     Ok((Arc::new(roots), certificates))
 }
 
-/// The algorithms of `ring`, with the cipher suites that the settings allow.
+/// The default algorithms, with the cipher suites that the settings allow.
 fn provider(
     settings: &CertificateSettings,
     warnings: &mut Vec<String>,
@@ -440,7 +440,7 @@ fn certify(
 ) -> Result<(CertifiedKey, Chain), String> {
     let key = provider.key_provider.load_private_key(key);
     let key = key.map_err(|_| {
-        "the private key is not supported; use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519"
+        "the private key is not supported; use RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519"
     })?;
     let public_key = Certificate::parse(&chain[0]).and_then(|first| first.public_key());
     let fields = public_key.ok().zip(Chain::new(chain.clone(), now_unix_s));
