@@ -51,7 +51,7 @@ fn the_prompt_runs_commands_and_keeps_its_history() {
     let mut terminal = session.open();
     let mut run = |line: &str| {
         terminal.expect(prompt);
-        terminal.press(&format!("{line}\r"));
+        terminal.press(format!("{line}\r"));
         terminal.expect("\n");
     };
     run("set greeting 'hello  you'");
@@ -64,7 +64,7 @@ fn the_prompt_runs_commands_and_keeps_its_history() {
     terminal.expect("a quote is not closed");
     terminal.expect("<VALUE>");
     terminal.expect(prompt);
-    terminal.press(&format!("no command{CTRL_C}"));
+    terminal.press(format!("no command{CTRL_C}"));
     terminal.expect(prompt);
     terminal.press("hotk\t\r");
     terminal.expect("No hot keys.");
@@ -81,7 +81,7 @@ fn the_prompt_runs_commands_and_keeps_its_history() {
     // The next prompt continues the history.
     let mut terminal = session.open();
     terminal.expect(prompt);
-    terminal.press(&format!("{UP}{UP}{UP}\r"));
+    terminal.press(format!("{UP}{UP}{UP}\r"));
     terminal.expect("hello  you\r\n");
     terminal.expect(prompt);
     terminal.press("quit\r");
@@ -105,7 +105,7 @@ fn ctrl_c_stops_the_command_and_returns_to_the_prompt() {
         ("top", "GETS/S"),
     ] {
         terminal.expect(prompt);
-        terminal.press(&format!("{line}\r"));
+        terminal.press(format!("{line}\r"));
         terminal.expect(running);
         terminal.press(CTRL_C);
     }
@@ -188,7 +188,7 @@ fn exit_and_quit_leave_the_prompt_and_end_a_script() {
     for word in ["exit", "QUIT", "\\q"] {
         let mut terminal = session.open();
         terminal.expect(&session.prompt);
-        terminal.press(&format!("{word}\r"));
+        terminal.press(format!("{word}\r"));
         assert_eq!(terminal.wait(), Some(0), "{word}");
         let input = format!("set k {word}\n{word}\nnonsense\n");
         let output = larder(&session.address, &[], input.as_bytes());
@@ -219,7 +219,7 @@ fn errors_begin_with_the_name_of_the_program() {
         let expected = format!("larder: {message}");
         assert!(errors.starts_with(&expected), "{line}: {errors}");
         terminal.expect(&session.prompt);
-        terminal.press(&format!("{line}\r"));
+        terminal.press(format!("{line}\r"));
         terminal.expect(&expected);
     }
 }

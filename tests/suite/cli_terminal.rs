@@ -1,12 +1,13 @@
-//! `larder` on a terminal: narrow output, and the question of `larder bench`.
+//! The programs on a terminal: narrow output, the question of `larder bench`, and the password prompt.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 
-use crate::support::Server;
 use crate::support::cli::{larder, larder_fails, larder_ok, shell_command};
-use crate::support::terminal::Terminal;
+use crate::support::server::larderd;
+use crate::support::terminal::{CTRL_C, Terminal};
 use crate::support::third_party::needs;
+use crate::support::{Server, path_text};
 
 /// The output of a command on a terminal with this many columns.
 fn on_terminal(server: &str, width: usize, words: &str) -> String {
@@ -76,7 +77,7 @@ fn bench(server: &Server, words: &str, answer: &str) -> (bool, Option<i32>) {
     let line = format!("{line}; code=$?; echo END; exit $code");
     let mut terminal = Terminal::run(&line, &[("LARDER_SERVER", &address)]);
     // The terminal keeps the answer until it is read.
-    terminal.press(&format!("{answer}\r"));
+    terminal.press(format!("{answer}\r"));
     let question = format!("evict the items of {address}. Continue? [y/N] ");
     let has_asked = terminal.expect("END").contains(&question);
     (has_asked, terminal.wait())
@@ -143,5 +144,34 @@ fn bench_does_not_ask_about_its_own_items_if_it_can_list_them() {
         assert_eq!(bench(&server, &first, ""), (false, Some(0)), "{flags:?}");
         let second = bench(&server, &format!("--protocol {protocol}"), "y");
         assert_eq!(second, (!can_list, Some(0)), "{flags:?}");
+    }
+}
+
+/// Presses keys at the prompt of `--hash-password`, once it hides them. Returns the output, which ends with the exit
+/// code and the modes of the terminal.
+fn at_password_prompt(keys: &[u8]) -> String {
+    let await_hiding =
+        "until stty -a < /dev/tty | grep -q ' -echo '; do sleep 0.01; done; echo HIDDEN";
+    let line = format!(
+        r#"({await_hiding}) & "$DAEMON" --hash-password app; echo "code $?"; stty -a; echo END"#
+    );
+    let mut terminal = Terminal::run(&line, &[("DAEMON", path_text(&larderd()))]);
+    terminal.expect("HIDDEN");
+    terminal.press(keys);
+    terminal.expect("END")
+}
+
+#[test]
+fn the_password_prompt_hides_the_input_and_restores_the_terminal() {
+    needs!("script");
+    for (keys, wanted) in [
+        ("gr\u{fc}n\n".as_bytes(), "app:$argon2id$"),
+        (CTRL_C.as_bytes(), "code 130"),
+        (b"gr\xfcn\n", "the prompt accepts only UTF-8"),
+    ] {
+        let output = at_password_prompt(keys);
+        assert!(output.contains(wanted), "{output}");
+        assert!(output.contains(" echo "), "{output}");
+        assert!(!output.contains("gr\u{fc}n"), "{output}");
     }
 }

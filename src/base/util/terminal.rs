@@ -1,10 +1,8 @@
 //! Terminal support: unblocks signals so that Ctrl-C works, and reads passwords without echo.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 
 use nix::sys::signal::SigSet;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
 /// Longest input line, in bytes. It is larger than the longest password.
@@ -19,19 +17,12 @@ pub fn unblock_signals() {
 
 /// Prompts for a password on the controlling terminal, even if standard input is redirected.
 pub fn ask_password(prompt: &str) -> io::Result<Zeroizing<Vec<u8>>> {
-    let mut terminal = File::options().read(true).write(true).open("/dev/tty")?;
-    let shown = tcgetattr(&terminal)?;
-    let mut hidden = shown.clone();
-    hidden.local_modes.remove(LocalModes::ECHO);
-    // Disable echo before showing the prompt, because this call discards pending input.
-    tcsetattr(&terminal, OptionalActions::Flush, &hidden)?;
-    let password = terminal
-        .write_all(prompt.as_bytes())
-        .and_then(|()| read_line(&terminal));
-    let restored = tcsetattr(&terminal, OptionalActions::Flush, &shown);
-    drop(writeln!(terminal));
-    restored?;
-    password
+    let password = Zeroizing::new(rpassword::prompt_password(prompt)?);
+    // The prompt replaces invalid bytes, so different passwords would become the same.
+    if password.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(io::Error::other("the prompt accepts only UTF-8"));
+    }
+    Ok(Zeroizing::new(password.as_bytes().to_vec()))
 }
 
 /// Reads one line and strips its terminator. It uses no buffer, which would keep a copy of a password.

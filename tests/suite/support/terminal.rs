@@ -45,9 +45,9 @@ impl Terminal {
         }
     }
 
-    pub(crate) fn press(&mut self, keys: &str) {
+    pub(crate) fn press(&mut self, keys: impl AsRef<[u8]>) {
         self.keys
-            .write_all(keys.as_bytes())
+            .write_all(keys.as_ref())
             .and_then(|()| self.keys.flush())
             .expect("a running program");
     }
