@@ -6,13 +6,14 @@
 use std::io;
 use std::path::Path;
 
-use encoding_rs::{Encoding, UTF_8};
 use zeroize::Zeroizing;
 
 use super::atomic_file;
 
 /// Error message for a line that is not valid UTF-8.
 pub const NOT_UTF_8: &str = "not UTF-8; save the file as UTF-8";
+
+const UTF_8_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Reads and [decodes](decode) a file of at most `size_max` bytes. The buffer is zeroed on drop, as the file can hold
 /// secrets.
@@ -34,14 +35,17 @@ pub fn read_secret(path: &Path, size_max: u64) -> io::Result<Zeroizing<Vec<u8>>>
 
 /// Converts the contents of a file to UTF-8 without a byte order mark, and with `\n` line endings.
 pub fn decode(mut text: Zeroizing<Vec<u8>>) -> io::Result<Zeroizing<Vec<u8>>> {
-    let (encoding, mark_size) = Encoding::for_bom(&text).unwrap_or((UTF_8, 0));
-    text.drain(..mark_size);
-    if encoding != UTF_8 {
-        let (decoded, is_damaged) = encoding.decode_without_bom_handling(&text);
-        text = Zeroizing::new(decoded.into_owned().into_bytes());
-        if is_damaged {
-            return Err(io::Error::other("damaged UTF-16; save the file as UTF-8"));
-        }
+    let from_utf_16 = match &text[..] {
+        [0xff, 0xfe, rest @ ..] => Some(String::from_utf16le(rest)),
+        [0xfe, 0xff, rest @ ..] => Some(String::from_utf16be(rest)),
+        _ => None,
+    };
+    if let Some(decoded) = from_utf_16 {
+        let decoded =
+            decoded.map_err(|_| io::Error::other("damaged UTF-16; save the file as UTF-8"))?;
+        text = Zeroizing::new(decoded.into_bytes());
+    } else if text.starts_with(UTF_8_MARK) {
+        text.drain(..UTF_8_MARK.len());
     }
     // UTF-16 without a mark is also valid UTF-8, and would be misread as unknown options or as another password.
     if text.iter().take(2).any(|&byte| byte == 0) {
