@@ -248,7 +248,12 @@ impl EtcdList {
         let key = running_key(&self.prefix, endpoint.node());
         let is_running = found.values.contains_key(&key);
         if node_list.entry_of(endpoint.node()).is_none() {
-            self.is_removed |= self.lease.is_some() && !is_running;
+            if !is_running && !self.is_removed {
+                // Only the deletion of a key whose lease is alive is meant for this process. The lease may have expired
+                // since its last renewal, if the process was frozen before the read.
+                self.renew_lease()?;
+                self.is_removed = self.lease.is_some();
+            }
             if !self.is_removed && !self.is_standby && !self.must_join {
                 log::warn!("cluster: this node was missing from the list in etcd, rejoining");
                 self.must_join = true;
