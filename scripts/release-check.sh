@@ -24,9 +24,6 @@ obstacles() {
         check-dependencies)
             $cargo deny --version > /dev/null 2>&1 || echo "needs cargo-deny"
             ;;
-        check-msrv)
-            [ -n "${MSRV_TOOLCHAIN:-}" ] || has rustup || echo "needs rustup or MSRV_TOOLCHAIN"
-            ;;
         check-sharing)
             [ "$(uname -m)" = x86_64 ] || echo "needs x86-64"
             ;;

@@ -1,9 +1,9 @@
 #!/bin/sh
 # Runs a tier of tests, and reports those that did not run. Rust's test harness would count them as passed.
 #
-#   test.sh basic [ARGUMENT...]   quick tests that need no third-party programs; writes the names of the others to a file
-#   test.sh rest                  the tests in that file
-#   test.sh all [ARGUMENT...]     both
+#   test.sh quick                 the tests in tests/quick-tests.txt
+#   test.sh quick ARGUMENT...     the tests that the arguments select, if their programs are installed
+#   test.sh all [ARGUMENT...]     all tests; one fails if its program is missing
 #
 # The arguments go to `cargo test`.
 set -eu
@@ -11,8 +11,6 @@ set -eu
 tier=$1
 shift
 cargo=${CARGO:-cargo}
-left=target/tests-left.txt
-export LARDER_TEST_TIER=all
 # Incremental state slows down the first build, which is the only one for most users.
 export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
 # The end-to-end tests share one process, and together need more than the usual soft limit of 1,024 open files.
@@ -23,16 +21,17 @@ threads=$(($(nproc) * 5 / 2))
 threads_max=$((files / 256 + 1))
 export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$((threads < threads_max ? threads : threads_max))}"
 
-case $tier in
-    basic)
-        LARDER_TEST_TIER=basic
-        rm -f "$left"
-        ;;
-    rest)
-        [ -s "$left" ] || { echo "$left is missing or empty: run 'make test' first" >&2; exit 1; }
-        # shellcheck disable=SC2046 # Each name is one argument.
-        set -- --tests -- --exact $(cat "$left")
-        ;;
+[ "$tier" = quick ] || export LARDER_TEST_TIER=all
+listed=
+if [ "$tier" = quick ] && [ $# = 0 ]; then
+    listed=$(grep '^[a-z]' tests/quick-tests.txt)
+    # shellcheck disable=SC2086 # Each name is one argument.
+    set -- --test suite -- --exact $listed
+fi
+case " $* " in
+    *' --lib '* | *' --test '*) ;;
+    # Without a target, Cargo would also build the examples, and start rustdoc.
+    *) set -- --tests "$@" ;;
 esac
 
 work=target/test-output.$$
@@ -66,23 +65,19 @@ $cargo test --locked --no-run "$@"
 {
     $cargo test --locked --no-fail-fast "$@" 2>> "$work/stderr" && touch "$work/passed"
 } | mark_skipped | tee "$work/results"
-grep -avE '^skipped: |^ +(Finished|Running|Doc-tests) ' "$work/stderr" >&2 || true
+grep -avE '^skipped: |^ +(Finished|Running) ' "$work/stderr" >&2 || true
 
-deferred='skipped, left to make test-all: '
-skipped=$(($(count skipped) - $(count "$deferred")))
-echo "$(count ok) passed, $(count FAILED) failed, $skipped skipped in whole or in part on this host."
-sed -n "/$deferred/d; s/^test .* \.\.\. skipped, //p" "$work/results" | sort | uniq -c | sort -rn
+echo "$(count ok) passed, $(count FAILED) failed, $(count skipped) skipped in whole or in part on this host."
+sed -n 's/^test .* \.\.\. skipped, //p' "$work/results" | sort | uniq -c | sort -rn
+if [ -n "$listed" ]; then
+    echo "These were the quick tests. 'make test-all' runs all tests."
+else
+    echo "$(count ignored) slow tests are left to 'make release-check'."
+fi
 
-case $tier in
-    basic)
-        sed -n "s/^test \(.*\) \.\.\. $deferred.*/\1/p" "$work/results" > "$left"
-        echo "$(count ignored) slow tests are left to 'make release-check'."
-        echo "$(count "$deferred") tests are left to 'make test-all', because they need:"
-        sed -n "s/^test .* \.\.\. $deferred//p" "$work/results" | sort | uniq -c | sort -rn
-        ;;
-    rest)
-        [ "$(count '')" -eq "$(wc -l < "$left")" ] || { echo "not every test in $left has run" >&2; exit 1; }
-        ;;
-esac
 # The reasons of failures would otherwise be thousands of lines back.
 [ -e "$work/passed" ] || { grep -a -A 12 ' panicked at ' "$work/results" >&2; exit 1; }
+# The test harness accepts a name that matches nothing, as after a rename.
+for name in $listed; do
+    grep -aqF "test $name ... " "$work/results" || { echo "tests/quick-tests.txt: there is no test $name" >&2; exit 1; }
+done

@@ -12,7 +12,6 @@ type Target = fn(&[u8]);
 
 #[test]
 fn parsers_take_the_corpus_whole_cut_and_with_changed_bytes() {
-    larder_test_support::long_running!();
     let targets: [(&str, Target); 3] = [
         ("auth", auth::fuzz::text),
         ("binary", protocol::fuzz::packets),

@@ -580,7 +580,6 @@ mod tests {
 
     #[test]
     fn no_line_is_dropped_below_8_mib_while_changes_is_watched() {
-        larder_test_support::long_running!();
         let server = TestServer::new(Config::default());
         // Each `%` takes three bytes in the log.
         let key = "%".repeat(240);

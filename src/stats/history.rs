@@ -489,7 +489,6 @@ mod tests {
 
     #[test]
     fn rings_drop_old_points_and_keep_means() {
-        larder_test_support::long_running!();
         let mut history = History::default();
         let capacity = |history: &History| {
             let rings = history.rings.iter();
@@ -569,7 +568,6 @@ mod tests {
 
     #[test]
     fn a_fall_of_the_hit_ratio_has_its_begin() {
-        larder_test_support::long_running!();
         let fall = |parts: &[(u64, u64)]| {
             let history = history_of_hits(parts);
             let now_s = history.last().unwrap().unix_s;
@@ -632,7 +630,6 @@ mod tests {
 
     #[test]
     fn a_rise_of_the_load_has_its_begin() {
-        larder_test_support::long_running!();
         let rise = |parts: &[(u64, u64)]| {
             let mut second = 1000;
             let mut all = HistoryReading::default();

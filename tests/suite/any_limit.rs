@@ -107,13 +107,11 @@ fn limits_up_to_a_tebibyte_hold_small_and_large_values() {
 
 #[test]
 fn the_highest_limits_hold_small_and_large_values() {
-    larder_test_support::long_running!();
     check_limits(2 * TIB..=4 * TIB);
 }
 
 #[test]
 fn restarts_keep_the_items_of_all_arenas_also_with_another_limit() {
-    larder_test_support::long_running!();
     if !host_allows(63 * GIB) {
         return;
     }
@@ -162,7 +160,6 @@ fn a_limit_that_is_lowered_far_is_accepted_with_a_warning() {
 
 #[test]
 fn locked_memory_migrates_between_arenas_within_the_limit_and_stays_locked() {
-    larder_test_support::long_running!();
     if !host_allows(64 * GIB) {
         return;
     }

@@ -222,7 +222,6 @@ fn fill(server: &Server) {
 /// The two limits differ only in a container above 1 GiB, so the cases run one after another.
 #[test]
 fn a_full_cache_keeps_the_limit_at_which_it_was_saved() {
-    larder_test_support::long_running!();
     let usual_mib = 1225;
     let tight_mib = 1233;
     for (option, eviction) in [("-e", "-M"), ("--snapshot", ""), ("--snapshot", "-M")] {

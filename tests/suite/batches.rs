@@ -286,7 +286,6 @@ fn every_batch_gets_the_replies_of_memcached() {
 
 #[test]
 fn the_promised_multiget_completes_beside_a_client_that_fills_its_share() {
-    larder_test_support::long_running!();
     const COUNT: usize = 250_000;
     let Some(container) = Container::with_mib(CHART_MIB) else {
         return;
@@ -311,7 +310,6 @@ fn the_promised_multiget_completes_beside_a_client_that_fills_its_share() {
 
 #[test]
 fn a_multiget_completes_beside_a_streaming_client_in_a_tight_container() {
-    larder_test_support::long_running!();
     // More than the second share.
     const COUNT: usize = 24_000;
     let Some(container) = Container::with_mib(128) else {
@@ -332,7 +330,6 @@ fn a_multiget_completes_beside_a_streaming_client_in_a_tight_container() {
 
 #[test]
 fn multigets_that_overfill_the_second_share_complete_beside_a_streaming_client() {
-    larder_test_support::long_running!();
     const COUNT: usize = 14_000;
     const SHARE: u64 = 8 << 20;
     let server = Server::start(&["-t2", "-o", "read_buf_mem_limit=16"]);
@@ -357,7 +354,6 @@ fn multigets_that_overfill_the_second_share_complete_beside_a_streaming_client()
 
 #[test]
 fn a_reader_may_pause_while_its_queues_are_at_the_buffer_limit() {
-    larder_test_support::long_running!();
     const COUNT: usize = 100_000;
     let server = Server::start(&["-t1", "-o", "read_buf_mem_limit=4"]);
     let mut witness = server.connect();

@@ -53,7 +53,6 @@ fn contains(received: &Mutex<Vec<u8>>, word: &[u8]) -> bool {
 
 #[test]
 fn scram_is_used_instead_of_the_password_where_possible() {
-    larder_test_support::long_running!();
     let password = text_file("secret\n");
     let login = [
         "--user",

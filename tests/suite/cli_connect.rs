@@ -329,7 +329,6 @@ fn the_certificate_of_a_node_may_have_its_listed_name_or_its_address() {
 /// pipelined requests over TLS.
 #[test]
 fn a_load_over_tls_reads_and_writes_at_the_same_time() {
-    larder_test_support::long_running!();
     let authority = Authority::new();
     let ca = text(authority.path("ca", "pem"));
     let server = Server::start(&["-Z", "-m", "256", "-o", &authority.words()]);
@@ -374,7 +373,6 @@ fn tls_to_a_plain_port_fails() {
 
 #[test]
 fn several_servers_are_queried_in_order() {
-    larder_test_support::long_running!();
     let servers = [(); 2].map(|()| Server::start(&[]));
     let [one, two] = [0, 1].map(|index: usize| servers[index].address().to_string());
     let both = format!("{one},{two}");

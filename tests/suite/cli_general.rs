@@ -84,7 +84,6 @@ fn run_examples(server: &Server) -> Vec<(String, Option<i32>, String)> {
 
 #[test]
 fn examples_of_the_help_work() {
-    larder_test_support::long_running!();
     let failed = run_examples(&Server::start_node(&["--snapshot", "FOLDER/snapshot"]));
     assert!(failed.is_empty(), "{failed:#?}");
 }
@@ -319,7 +318,6 @@ fn bench_with_cache_aside_stores_missing_keys() {
 
 #[test]
 fn bench_with_a_rate_sends_all_requests_and_no_more() {
-    larder_test_support::long_running!();
     let server = Server::start(&[]);
     let address = server.address().to_string();
     let pid = server.pid().to_string();
@@ -509,7 +507,6 @@ fn the_nodes_of_cluster_dev_replicate() {
 
 #[test]
 fn cluster_dev_runs_until_it_is_stopped() {
-    larder_test_support::long_running!();
     let port = free_port();
     let mut command = command();
     command
@@ -579,7 +576,6 @@ fn cluster_dev_runs_until_it_is_stopped() {
 
 #[test]
 fn cluster_join_and_leave_update_every_node() {
-    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start_node(&[]));
     let [one, two, three] = [0, 1, 2].map(|index: usize| servers[index].address());
     let node = |address: std::net::SocketAddr| format!("127.0.0.1|127.0.0.1|{}", address.port());

@@ -268,7 +268,6 @@ fn a_memcached_that_is_too_old_for_a_command_is_refused_with_the_reason() {
 
 #[test]
 fn a_listing_is_not_closed_near_its_end_if_that_can_crash_the_server() {
-    larder_test_support::long_running!();
     for (version, stored, listed, is_read_to_end) in [
         ("1.6.25", 5000, 5000, true),
         // Most items have been flushed.

@@ -90,7 +90,6 @@ fn the_prompt_runs_commands_and_keeps_its_history() {
 
 #[test]
 fn ctrl_c_stops_the_command_and_returns_to_the_prompt() {
-    larder_test_support::long_running!();
     needs!("script");
     let session = PromptSession::new();
     let prompt = &session.prompt;

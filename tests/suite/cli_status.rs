@@ -131,7 +131,6 @@ fn a_dead_node_is_shown_by_every_command_and_fails_it() {
 
 #[test]
 fn a_frozen_node_gets_a_row() {
-    larder_test_support::long_running!();
     let (cluster, names) = start_shards(&[]);
     cluster[2].pause();
     // A busy machine can make the other nodes miss the short timeout too.

@@ -168,7 +168,6 @@ fn listings_by_slab_class_include_compressed_items() {
 
 #[test]
 fn compressed_values_outlive_restarts_with_and_without_the_option() {
-    larder_test_support::long_running!();
     let folder = tempfile::tempdir().expect("a folder");
     let memory = folder.path().join("memory");
     let snapshot = folder.path().join("snapshot");
@@ -190,7 +189,6 @@ fn compressed_values_outlive_restarts_with_and_without_the_option() {
 
 #[test]
 fn a_reload_raises_the_item_size_limit_and_restarts_keep_all_items() {
-    larder_test_support::long_running!();
     let directory = tempfile::tempdir().expect("a directory");
     let value = "v".repeat(700_000);
     let set = format!("set large 0 0 {}\r\n{value}\r\n", value.len());

@@ -297,7 +297,6 @@ fn a_busy_client_does_not_starve_another() {
 
 #[test]
 fn a_watcher_that_never_reads_does_not_block_others() {
-    larder_test_support::long_running!();
     let server = Server::start(&[]);
     let mut watcher = server.connect();
     watcher.ask("watch fetchers mutations evictions\r\n", "OK\r\n");
@@ -356,7 +355,6 @@ fn without_descriptors_clients_get_an_error_and_are_served_later() {
 
 #[test]
 fn a_stalled_metadump_does_not_block_others() {
-    larder_test_support::long_running!();
     let server = Server::start(&[]);
     let mut client = server.connect();
     let name = "n".repeat(200);
@@ -532,7 +530,6 @@ fn keepalive_timer_s(address: SocketAddr) -> Option<u64> {
 
 #[test]
 fn tcp_keepalive_applies_to_own_and_inherited_listeners() {
-    larder_test_support::long_running!();
     needs!("python3");
     let is_configured = |address| keepalive_timer_s(address).is_some_and(|left_s| left_s <= 200);
     assert!(is_configured(

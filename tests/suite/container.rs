@@ -254,7 +254,6 @@ fn a_warm_restart_keeps_the_items_while_the_limit_is_lowered_and_restored() {
 
 #[test]
 fn a_container_that_is_too_small_for_the_stored_items_leaves_their_snapshot() {
-    larder_test_support::long_running!();
     let Some(container) = Container::with_mib(128) else {
         return;
     };
@@ -306,7 +305,6 @@ fn a_memory_file_on_disk_may_be_larger_than_the_container() {
 
 #[test]
 fn features_take_their_memory_from_a_limit_that_is_too_tight() {
-    larder_test_support::long_running!();
     let Some(container) = Container::with_mib(128) else {
         return;
     };

@@ -57,7 +57,6 @@ impl AttackTarget {
 
 #[test]
 fn pending_replies_are_complete_while_their_key_changes() {
-    larder_test_support::long_running!();
     const COUNT: usize = 70_000;
     const SIZE: usize = 2_000;
     let mut target = AttackTarget::start(&[]);

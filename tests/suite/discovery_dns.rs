@@ -267,7 +267,6 @@ fn flags<'a>(name: &'a str, server: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 
 #[test]
 fn nodes_follow_srv_records_and_errors_change_nothing() {
-    larder_test_support::long_running!();
     let dns = NameServer::start(DnsAnswer::Hosts(hosts(2)));
     let address = dns.address.to_string();
     let more = ["--cluster-min-nodes", "2"];
@@ -319,7 +318,6 @@ fn nodes_follow_srv_records_and_errors_change_nothing() {
 
 #[test]
 fn samples_of_the_records_give_a_stable_list_that_a_removed_node_leaves() {
-    larder_test_support::long_running!();
     for (name, size, is_whole_over_tcp) in [("cache.lan:11311", 3, true), (SERVICE, 8, false)] {
         // The daemon asks the listed nodes for their lists.
         let all: Hosts = (1..)
@@ -502,7 +500,6 @@ fn the_state_file_is_served_when_dns_fails_at_start() {
 
 #[test]
 fn servers_agree_on_a_version_although_one_clock_was_ahead() {
-    larder_test_support::long_running!();
     let port = free_port();
     let all: Hosts = hosts(3)
         .into_iter()
@@ -602,7 +599,6 @@ fn names(count: u8, port: u16) -> String {
 
 #[test]
 fn a_forming_cluster_refuses_only_the_writes_that_it_would_lose() {
-    larder_test_support::long_running!();
     const REFUSED: &str = "SERVER_ERROR the cluster is still starting, try again";
     // A third of the keys have neither their primary nor their failover node on the first of three nodes. Without any
     // address, the node has no list and knows of no others.

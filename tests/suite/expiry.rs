@@ -14,7 +14,6 @@ fn unix_s() -> u64 {
 
 #[test]
 fn listings_have_the_date_of_the_request_at_each_moment_of_a_second() {
-    larder_test_support::long_running!();
     let server = Server::start(&["-m", "64"]);
     let mut client = server.connect();
     let date = unix_s() + 1000;
@@ -36,7 +35,6 @@ fn listings_have_the_date_of_the_request_at_each_moment_of_a_second() {
 
 #[test]
 fn an_item_never_ends_before_its_date() {
-    larder_test_support::long_running!();
     let server = Server::start(&["-m", "64"]);
     let mut client = server.connect();
     // In each tenth of a second, because the daemon may have started at any fraction of one.

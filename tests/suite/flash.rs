@@ -91,7 +91,6 @@ fn values_on_flash_are_read_in_the_order_of_the_requests() {
 
 #[test]
 fn more_values_than_are_read_at_once_are_all_found() {
-    larder_test_support::long_running!();
     const COUNT: u64 = 16;
     let server = Server::start(&["-o", FLAGS]);
     let mut client = server.connect();
@@ -261,7 +260,6 @@ fn values_on_flash_outlive_a_snapshot_that_does_not_fit() {
 
 #[test]
 fn restarts_drop_no_values_while_memory_is_free() {
-    larder_test_support::long_running!();
     const COUNT: u64 = 1_000;
     let folder = tempfile::tempdir().expect("a folder");
     let snapshot = folder.path().join("snapshot");
@@ -295,7 +293,6 @@ fn restarts_drop_no_values_while_memory_is_free() {
 
 #[test]
 fn idle_values_replace_the_oldest_ones_in_a_full_file() {
-    larder_test_support::long_running!();
     const COUNT: u64 = 500;
     let value = "v".repeat(40_000);
     for options in [
@@ -428,7 +425,6 @@ fn keys_and_values_on_disk_are_readable_only_without_encryption() {
     const FLASH_TEXT: &str = "THIS.VALUE.IS.ON.FLASH.";
     const MEMORY_KEY: &str = "small:enough:to:stay";
     const MEMORY_VALUE: &str = "Always Kept In Memory";
-    larder_test_support::long_running!();
     let key = text_file(&"k".repeat(32));
     let encrypted = format!("{FLAGS},ext_key_file={}", path_text(key.path()));
     // The run without a key proves that the search can find each text.
@@ -465,7 +461,6 @@ fn keys_and_values_on_disk_are_readable_only_without_encryption() {
 
 #[test]
 fn encrypted_files_open_only_with_their_key() {
-    larder_test_support::long_running!();
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
     let key = "k".repeat(32);
@@ -512,7 +507,6 @@ fn encrypted_files_open_only_with_their_key() {
 
 #[test]
 fn nothing_is_evicted_while_the_file_has_space() {
-    larder_test_support::long_running!();
     /// Sets before the writer is awaited. Their values fit into the pages that it keeps free.
     const STEP: usize = 50;
     const PAGE_SIZE: u64 = 16 << 10;
@@ -564,7 +558,6 @@ fn a_full_file_is_not_rewritten() {
 
 #[test]
 fn without_evictions_no_value_on_flash_is_dropped() {
-    larder_test_support::long_running!();
     let flags = "ext_page_size=2,ext_item_age=0,ext_path=FOLDER/flash:8m";
     let value = "v".repeat(3_000);
     for setting in NO_EVICTION {
@@ -584,7 +577,6 @@ fn without_evictions_no_value_on_flash_is_dropped() {
 
 #[test]
 fn without_evictions_no_set_fails_while_the_file_has_space() {
-    larder_test_support::long_running!();
     for option in NO_EVICTION {
         /// Sent together by each client, so that memory is full before values are on flash.
         const PIPELINE: usize = 50;
@@ -625,7 +617,6 @@ fn without_evictions_no_set_fails_while_the_file_has_space() {
 
 #[test]
 fn items_of_dropped_pages_do_not_fill_the_memory() {
-    larder_test_support::long_running!();
     let flags = ["-m", "16", "-o", "ext_page_size=2,ext_path=FOLDER/flash:8m"];
     let server = Server::start(&flags);
     let mut client = server.connect();

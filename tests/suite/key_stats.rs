@@ -68,7 +68,6 @@ fn report(client: &mut Client, group: &str) -> HashMap<String, String> {
 
 #[test]
 fn hot_keys_are_merged_over_all_workers() {
-    larder_test_support::long_running!();
     let (server, address) = start(&["-t", "2", "-o", "hot_key_sample=20"]);
     load(&server, 4, 100_000);
     let seen = report(&mut server.connect(), "hotkeys");
@@ -209,7 +208,6 @@ fn keys_of_digits_stay_strings_in_json() {
 
 #[test]
 fn hot_key_tracking_uses_bounded_memory() {
-    larder_test_support::long_running!();
     let server = Server::start(&["-t", "1", "-o", "hot_key_sample=1"]);
     let mut client = server.connect();
     let mut ask = |keys: std::ops::Range<u32>| {
@@ -340,7 +338,6 @@ fn big_keys_ttl_and_waste_agree_between_stats_and_api() {
 
 #[test]
 fn waste_suggests_better_slab_classes() {
-    larder_test_support::long_running!();
     let server = Server::start(&["-m", "1", "-I", "512k", "-f", "2"]);
     let mut client = server.connect();
     // Compressible values would move to smaller chunks.
@@ -386,7 +383,6 @@ fn with_x_no_page_shows_keys() {
 
 #[test]
 fn key_stats_are_served_under_load() {
-    larder_test_support::long_running!();
     let (server, address) = start(&["-t", "2", "-m", "16"]);
     let hammer = |address: SocketAddr| {
         for _ in 0..20 {

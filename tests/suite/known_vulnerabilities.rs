@@ -344,7 +344,6 @@ fn a_get_with_70000_copies_of_one_key_returns_all_values() {
 
 #[test]
 fn an_endless_get_line_uses_no_memory() {
-    larder_test_support::long_running!();
     let server = Server::start(&[]);
     let mut witness = server.connect();
     let before = settled_size(server.pid());

@@ -104,7 +104,6 @@ fn items_of_a_warm_restart_return_before_the_clock_is_set() {
 
 #[test]
 fn a_stop_during_the_correction_saves_no_expired_item() {
-    larder_test_support::long_running!();
     needs!("cc");
     const COUNT: usize = 200_000;
     let clock = LateClock::new();

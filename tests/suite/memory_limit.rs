@@ -55,7 +55,6 @@ fn any_size(random: &mut SeededRandom) -> usize {
 
 #[test]
 fn churn_of_all_sizes_respects_the_limit_and_keeps_values_intact() {
-    larder_test_support::long_running!();
     const LIMIT_MIB: u64 = 64;
     const KEY_COUNT: usize = 200_000;
     let server = Server::start(&["-m", "64"]);
@@ -132,7 +131,6 @@ fn check(client: &mut Client, key: usize, size: usize) {
 
 #[test]
 fn cache_memlimit_releases_and_takes_memory() {
-    larder_test_support::long_running!();
     let server = Server::start(&["-m", "128"]);
     let mut client = server.connect();
     let fill = |client: &mut Client, count: usize| {
@@ -161,7 +159,6 @@ fn cache_memlimit_releases_and_takes_memory() {
 
 #[test]
 fn a_kernel_with_large_pages_keeps_items_and_limits() {
-    larder_test_support::long_running!();
     run_with_large_pages(&[
         "memory_limit::cache_memlimit",
         "stored_files::memory::memory_",
@@ -236,7 +233,6 @@ fn huge_pages_are_used_only_where_they_are_small_beside_the_limit() {
 
 #[test]
 fn without_evictions_a_full_cache_returns_errors() {
-    larder_test_support::long_running!();
     for option in NO_EVICTION {
         let server = Server::start(&[option, "-m", "8"]);
         let mut client = server.connect();
@@ -268,7 +264,6 @@ fn without_evictions_a_full_cache_returns_errors() {
 
 #[test]
 fn without_evictions_a_full_cache_accepts_rewrites() {
-    larder_test_support::long_running!();
     for option in NO_EVICTION {
         // The first size is received in one piece, and the second is written to the store as it arrives.
         for size in [4000, 100_000] {
@@ -296,7 +291,6 @@ fn without_evictions_a_full_cache_accepts_rewrites() {
 
 #[test]
 fn without_evictions_compressed_values_can_be_saved_again() {
-    larder_test_support::long_running!();
     for size in [6000, 100_000] {
         let server = Server::start(&["-M", "-m", "8"]);
         let mut client = server.connect();
@@ -351,7 +345,6 @@ fn without_evictions_a_limit_below_the_memory_in_use_is_refused() {
 
 #[test]
 fn a_touch_that_lacks_memory_after_a_change_to_noeviction_is_an_error() {
-    larder_test_support::long_running!();
     let settings = text_file("");
     let config = path_text(settings.path());
     let server = Server::start(&["-v", "-m", "2", "-o", "no_compress", "--config", config]);
@@ -380,7 +373,6 @@ fn a_touch_that_lacks_memory_after_a_change_to_noeviction_is_an_error() {
 
 #[test]
 fn an_idle_connection_uses_at_most_512_bytes() {
-    larder_test_support::long_running!();
     const COUNT: u64 = 10_000;
     let Some(_descriptors) = reserve_descriptors(COUNT) else {
         return;
@@ -410,7 +402,6 @@ fn an_idle_connection_uses_at_most_512_bytes() {
 
 #[test]
 fn clients_that_never_read_values_use_bounded_memory() {
-    larder_test_support::long_running!();
     const COUNT: u64 = 1000;
     let Some(_descriptors) = reserve_descriptors(COUNT) else {
         return;
@@ -444,7 +435,6 @@ fn clients_that_never_read_values_use_bounded_memory() {
 
 #[test]
 fn clients_that_never_read_listings_use_bounded_memory() {
-    larder_test_support::long_running!();
     const ITEM_COUNT: usize = 8_000;
     let Some(_descriptors) = reserve_descriptors(400) else {
         return;
@@ -513,7 +503,6 @@ fn connect_with_small_buffer(address: SocketAddr) -> Socket {
 
 #[test]
 fn large_values_of_many_clients_arrive_together() {
-    larder_test_support::long_running!();
     const SIZE: usize = 1_000_000;
     let server = Server::start(&["-m", "64", "-t", "2"]);
     let mut clients: Vec<Client> = (0..100).map(|_| server.connect()).collect();
@@ -533,7 +522,6 @@ fn large_values_of_many_clients_arrive_together() {
 
 #[test]
 fn the_first_bytes_of_large_values_evict_few_items() {
-    larder_test_support::long_running!();
     const CLIENT_COUNT: u64 = 40;
     let server = Server::start(&["-m", "64", "-t", "2"]);
     let mut witness = server.connect();

@@ -142,7 +142,6 @@ fn served_names() -> &'static BTreeSet<String> {
 
 #[test]
 fn metrics_of_dashboard_and_alerts_exist() {
-    larder_test_support::long_running!();
     let mut used = 0;
     for text in [text(RULES), dashboard().join("\n")] {
         for name in names(&text) {
@@ -156,7 +155,6 @@ fn metrics_of_dashboard_and_alerts_exist() {
 
 #[test]
 fn the_documented_metrics_are_those_that_are_served() {
-    larder_test_support::long_running!();
     let page = text("docs/reference/metrics.md");
     let named = names(&page);
     for name in served_names()

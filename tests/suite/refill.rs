@@ -353,7 +353,6 @@ fn check_all_limits(values: Values, flags: &[&str]) {
 
 #[test]
 fn a_full_cache_of_json_fits_again() {
-    larder_test_support::long_running!();
     check_all_limits(Values::Json, &[]);
 }
 
@@ -373,7 +372,6 @@ fn a_full_cache_of_html_fits_again() {
 
 #[test]
 fn a_full_cache_of_html_fits_again_without_eviction() {
-    larder_test_support::long_running!();
     for option in NO_EVICTION.into_iter().take(everyday_or(1, 2)) {
         check_all_limits(Values::Html, &[option]);
     }
@@ -381,7 +379,6 @@ fn a_full_cache_of_html_fits_again_without_eviction() {
 
 #[test]
 fn a_full_cache_of_large_values_fits_again() {
-    larder_test_support::long_running!();
     check_all_limits(Values::Large, &[]);
 }
 
@@ -414,14 +411,12 @@ fn check_pair(values: Values, small_mb: usize) {
 /// So few keys fit into the dirty set. They travel as changes, and most of them after the scan has ended.
 #[test]
 fn a_full_cache_of_large_values_survives_a_resync_and_a_recovery() {
-    larder_test_support::long_running!();
     // Overwriting the keys that arrive twice evicts a few dozen items at any size. In 16 MiB, that can exceed 1%.
     check_pair(Values::Large, 32);
 }
 
 #[test]
 fn a_full_cache_of_html_survives_a_resync_and_a_recovery() {
-    larder_test_support::long_running!();
     // In less memory, the partly filled pages alone are several percent.
     check_pair(Values::Html, 16);
 }
@@ -430,7 +425,6 @@ fn a_full_cache_of_html_survives_a_resync_and_a_recovery() {
 #[test]
 fn a_smaller_standby_keeps_the_items_that_were_used_last() {
     const AGE_COUNT: usize = 10;
-    larder_test_support::long_running!();
     // Among old items of different sizes, the larger ones would go first.
     let values = Values::Json;
     let mut pair = Pair::start(&["-m12"]);
@@ -458,7 +452,6 @@ fn a_smaller_standby_keeps_the_items_that_were_used_last() {
 
 #[test]
 fn less_memory_keeps_the_newest_items_and_reports_the_others() {
-    larder_test_support::long_running!();
     let mut cache = Source::with_size(Values::Json, 12 << 20);
     let check = |cache: &Source, target: &Server, reported: u64| {
         let kept = target.connect().stat("curr_items");
@@ -493,7 +486,6 @@ fn less_memory_keeps_the_newest_items_and_reports_the_others() {
 
 #[test]
 fn a_load_that_fits_is_not_compressed() {
-    larder_test_support::long_running!();
     // More than half of the memory of the targets.
     let cache = Source::with_size(Values::Json, 2200 << 10);
     let flags = ["-m4"];

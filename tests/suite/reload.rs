@@ -111,7 +111,6 @@ fn damage_and_repair(options: &str, file: &Path, part: &str) {
 
 #[test]
 fn every_file_can_fail_a_reload() {
-    larder_test_support::long_running!();
     let port = free_port();
     let node = format!("127.0.0.1:{port}");
     let replication = "--copies a=dalli --cluster-state FILE.state --replication-user peer --replication-password-file FILE";
@@ -340,7 +339,6 @@ fn credentials_are_reloaded_despite_a_mistake_in_the_settings() {
 
 #[test]
 fn doctor_and_the_dashboard_report_a_refused_value_until_it_is_corrected() {
-    larder_test_support::long_running!();
     let config = text_file("-c 100\n");
     let unit = Unit::new();
     let server = unit.start(&["--config", path_text(config.path())]);

@@ -118,7 +118,6 @@ fn settings(file: &str, text: &str, more: &[&str]) -> (Vec<String>, String) {
 
 #[test]
 fn a_socket_in_a_file_of_memcached_is_the_only_listener() {
-    larder_test_support::long_running!();
     let text = "-p 11311\n-l 127.0.0.1\n-U 11311\n-s /nonexistent/socket\n";
     for name in ["memcached.conf", "memcached_two.conf"] {
         let (values, _) = settings(name, text, &[]);

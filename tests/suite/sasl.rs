@@ -202,7 +202,6 @@ fn both_protocols_require_a_login_on_every_transport() {
 
 #[test]
 fn hashes_of_both_methods_work() {
-    larder_test_support::long_running!();
     let mut text = String::new();
     for (method, user) in [("argon2id", "anna"), ("scram-sha-256", "bert")] {
         let mut command = Command::new(server::larderd());

@@ -209,7 +209,6 @@ int rename(const char *from, const char *to) {
 
 #[test]
 fn a_busy_stop_extends_its_timeout_without_a_memory_file() {
-    larder_test_support::long_running!();
     needs!("cc");
     let manager = Manager::new();
     let library = preload::compile(manager.folder.path(), BUSY_RENAME);

@@ -663,7 +663,6 @@ fn a_tls_client_above_the_connection_limit_is_closed_without_text() {
 
 #[test]
 fn certificates_are_reloaded_while_clients_connect() {
-    larder_test_support::long_running!();
     let authority = Authority::new();
     let server = Server::start(&["-Z", "-o", &authority.words()]);
     let config = authority.client(None);

@@ -37,7 +37,6 @@ fn sessions_answer_a_transcript_sent_as_one_pipeline() {
 
 #[test]
 fn a_block_split_anywhere_gets_the_same_replies() {
-    larder_test_support::long_running!();
     run_all(|transcript| {
         if transcript.whole {
             return Ok(());
@@ -55,7 +54,6 @@ fn a_block_split_anywhere_gets_the_same_replies() {
 
 #[test]
 fn a_pipeline_in_small_pieces_gets_the_same_replies() {
-    larder_test_support::long_running!();
     run_all(|transcript| {
         if transcript.whole {
             return Ok(());
@@ -77,7 +75,6 @@ fn a_pipeline_in_small_pieces_gets_the_same_replies() {
 
 #[test]
 fn a_pipeline_split_anywhere_gets_the_same_replies() {
-    larder_test_support::long_running!();
     run_all(|transcript| {
         let Some(pipeline) = transcript.as_one_pipeline() else {
             return Ok(());

@@ -268,7 +268,6 @@ fn value_of(key: &str, number: u64, size: usize) -> Vec<u8> {
 
 #[test]
 fn a_corrupt_or_truncated_memory_file_serves_no_wrong_value() {
-    larder_test_support::long_running!();
     let setup = Setup::new();
     let server = setup.start(&["-m", "8", "-I", "1m"]);
     let mut client = server.connect();
@@ -452,7 +451,6 @@ impl History {
 
 #[test]
 fn restarts_under_load_never_return_unwritten_values() {
-    larder_test_support::long_running!();
     let setup = Setup::new();
     let mut histories: Vec<History> = (0..3).map(|_| History::default()).collect();
     let mut kept = 0;
@@ -627,7 +625,6 @@ fn saved_by(setup: &Setup) -> Vec<u8> {
 
 #[test]
 fn only_the_same_program_counts_as_the_same_build() {
-    larder_test_support::long_running!();
     let setup = Setup::new();
     // Programs may not be executable in /tmp.
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
@@ -735,7 +732,6 @@ fn expect_forecast(flags: &[&str], is_emptied: bool) {
 
 #[test]
 fn the_check_says_which_changes_would_empty_the_file() {
-    larder_test_support::long_running!();
     for (change, is_emptied) in [
         ("-f1.5", true),
         ("-n100", true),

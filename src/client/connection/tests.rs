@@ -81,7 +81,6 @@ fn run(connection: &mut ClientConnection, key: &[u8], command: &Command) -> Stri
 
 #[test]
 fn commands_have_the_same_results_in_each_protocol() {
-    larder_test_support::long_running!();
     let config = Config {
         tcp_port: -1,
         ..Config::default()

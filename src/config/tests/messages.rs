@@ -10,7 +10,6 @@ use crate::process_facts::ProcessInfo;
 
 #[test]
 fn options_of_other_servers_lead_to_those_of_larderd() {
-    larder_test_support::long_running!();
     let maxmemory = "unknown option; did you mean --memory-limit?";
     assert_eq!(
         load("--maxmemory 64").unwrap_err(),
@@ -67,7 +66,6 @@ fn options_of_other_servers_lead_to_those_of_larderd() {
 
 #[test]
 fn names_for_replication_lead_to_pair_and_copies() {
-    larder_test_support::long_running!();
     let assert_hint = |message: &str, start: &str| {
         assert!(message.starts_with(start), "{message}");
         assert!(message.contains("--pair PRIMARY,STANDBY"), "{message}");
@@ -161,7 +159,6 @@ fn a_limit_above_the_memory_of_the_host_is_warned_of_as_by_larder_doctor() {
 
 #[test]
 fn examples_of_common_settings_are_accepted() {
-    larder_test_support::long_running!();
     for (name, _, example) in render::COMMON {
         for loaded in [load_with(example, &[]), load_file(example, "", &[])] {
             let loaded = loaded.unwrap_or_else(|error| panic!("{example}: {error}"));

@@ -351,7 +351,6 @@ fn send_mix(server: &TestServer, mix: &[usize]) -> usize {
 
 #[test]
 fn doctor_warns_whenever_more_than_five_percent_of_the_requests_fail() {
-    larder_test_support::long_running!();
     let failing = prop::sample::subsequence((7..catalog().len()).collect::<Vec<_>>(), 1..8);
     let share = prop_oneof![Just(0), 3..12_u8, 0..=100_u8];
     let draws = prop::collection::vec((0..100_u8, 0..1000_usize), 100..300);

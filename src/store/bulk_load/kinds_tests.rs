@@ -109,7 +109,6 @@ impl Workload {
 
 #[test]
 fn eight_kinds_of_pages_fit_again() {
-    larder_test_support::long_running!();
     let workload = Workload {
         seed: 1,
         kinds: 8,

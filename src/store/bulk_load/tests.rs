@@ -44,7 +44,6 @@ pub(super) fn load_one(store: &Store, load: &BulkLoad, number: usize, value: &[u
 
 #[test]
 fn three_times_the_memory_is_loaded_with_and_without_maintenance() {
-    larder_test_support::long_running!();
     for maintenance_interval in [usize::MAX, 10] {
         let store = compressing(2);
         let load = BulkLoad::new(LoadSource::Transfer);
@@ -63,7 +62,6 @@ fn three_times_the_memory_is_loaded_with_and_without_maintenance() {
 
 #[test]
 fn the_dictionary_follows_a_change_of_the_values() {
-    larder_test_support::long_running!();
     let store = compressing(2);
     let load = BulkLoad::new(LoadSource::Transfer);
     for number in 0..5000 {
@@ -75,7 +73,6 @@ fn the_dictionary_follows_a_change_of_the_values() {
 
 #[test]
 fn a_load_into_a_full_cache_gets_its_own_dictionary() {
-    larder_test_support::long_running!();
     const EARLIER: Now = Now {
         uptime_s: NOW.uptime_s - 60,
         unix_s: NOW.unix_s - 60,
@@ -96,7 +93,6 @@ fn a_load_into_a_full_cache_gets_its_own_dictionary() {
 
 #[test]
 fn the_working_set_of_a_running_server_stays_plain() {
-    larder_test_support::long_running!();
     for (source, is_compressed) in [(LoadSource::Transfer, false), (LoadSource::Snapshot, true)] {
         let store = compressing(2);
         set(&store, b"hot", &record(0, 0), NOW);
@@ -121,7 +117,6 @@ fn the_working_set_of_a_running_server_stays_plain() {
 
 #[test]
 fn nothing_is_compressed_while_compression_is_off_or_limited_to_smaller_values() {
-    larder_test_support::long_running!();
     for size_max in [0, 500] {
         let store = compressing(2);
         store.set_compression(size_max, SharedDictionaries::Allowed);
@@ -173,7 +168,6 @@ fn an_item_that_changes_during_a_step_keeps_its_new_value() {
 
 #[test]
 fn a_huge_batch_leaves_part_of_its_work_to_the_following_ones() {
-    larder_test_support::long_running!();
     let store = compressing(8);
     store.compress_with(record(0, 0));
     for number in 0..30_000 {

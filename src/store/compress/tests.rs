@@ -124,7 +124,6 @@ pub(crate) fn fill(store: &Store, numbers: std::ops::Range<usize>) {
 
 #[test]
 fn the_estimate_does_not_favor_the_newest_items() {
-    larder_test_support::long_running!();
     let store = compressing(64);
     for number in 0..10_000 {
         let value = noise(&store, number, page(number).len());
@@ -141,7 +140,6 @@ fn the_estimate_does_not_favor_the_newest_items() {
 
 #[test]
 fn cold_values_are_compressed_once_free_memory_is_short() {
-    larder_test_support::long_running!();
     let compressing = compressing(8);
     fill(&compressing, 0..10_000);
     let totals = compressing.totals();
@@ -202,14 +200,12 @@ fn check_bursts(filled: usize, count: usize, value_of: fn(usize) -> Vec<u8>) {
 
 #[test]
 fn a_burst_of_sets_evicts_no_new_item() {
-    larder_test_support::long_running!();
     // Each burst is half of the number of items that fit without compression.
     check_bursts(96_000, 8000, page);
 }
 
 #[test]
 fn a_burst_of_values_too_large_to_compress_in_a_set_evicts_no_new_item() {
-    larder_test_support::long_running!();
     check_bursts(40_000, 2000, |number| {
         let parts = (0..=number % 7).map(|part| page(number * 7 + part));
         parts.flatten().collect()
@@ -293,7 +289,6 @@ fn a_page_can_get_another_use_between_two_steps() {
 
 #[test]
 fn new_values_are_compressed_after_any_number_of_changes() {
-    larder_test_support::long_running!();
     let store = compressing(4);
     let mut now_s = 0;
     for change in 0..DICTIONARY_COUNT + 4 {

@@ -87,7 +87,6 @@ mod tests {
 
     #[test]
     fn idle_sessions_outlast_compressed_pages_and_keep_their_idle_time() {
-        larder_test_support::long_running!();
         check_idle_sessions(LruPolicy::Segmented);
         check_idle_sessions(LruPolicy::S3Fifo);
     }

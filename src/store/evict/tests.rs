@@ -93,7 +93,6 @@ fn after_mixed_sizes(change: impl Fn(&mut BalanceConfig)) -> (u64, u64) {
 
 #[test]
 fn without_reassign_no_page_moves_automatically() {
-    larder_test_support::long_running!();
     let (_, moved) = after_mixed_sizes(|_| {});
     assert!(moved > 0);
     let (left, moved) = after_mixed_sizes(|balance| balance.reassign = false);
@@ -102,7 +101,6 @@ fn without_reassign_no_page_moves_automatically() {
 
 #[test]
 fn a_higher_size_bias_evicts_large_items_sooner() {
-    larder_test_support::long_running!();
     let large_items_left = |size_bias| after_mixed_sizes(|balance| balance.size_bias = size_bias).0;
     // Test biases up to 0.5 only. In this workload, a higher bias takes no further pages from the large items.
     let alike = large_items_left(0.0);
@@ -169,14 +167,12 @@ fn hit_items_left(policy: LruPolicy) -> usize {
 
 #[test]
 fn items_hit_once_survive_a_scan_with_s3fifo_but_not_with_segmented() {
-    larder_test_support::long_running!();
     assert!(hit_items_left(LruPolicy::S3Fifo) > 9000);
     assert!(hit_items_left(LruPolicy::Segmented) < 1000);
 }
 
 #[test]
 fn s3fifo_keeps_items_that_return_soon() {
-    larder_test_support::long_running!();
     let store = store_by(LruPolicy::S3Fifo);
     scan(&store, "first", 60_000, NOW);
     scan(&store, "scan", 100_000, later(1));
@@ -248,7 +244,6 @@ fn lost(store: &Store, name: &str, count: u32) -> usize {
 
 #[test]
 fn volatile_ttl_evicts_permanent_items_last() {
-    larder_test_support::long_running!();
     let store = store_by(LruPolicy::VolatileTtl);
     for number in 0..30_000 {
         set_until(&store, &format!("permanent {number}"), 100, 0);
@@ -358,7 +353,6 @@ fn noeviction_rejects_writes_until_the_policy_changes() {
 
 #[test]
 fn sessions_stay_beside_a_stream_of_web_pages() {
-    larder_test_support::long_running!();
     let store = store(&testing::config(16));
     let sessions: Vec<String> = (0..750).map(|user| format!("session {user}")).collect();
     for (session, user) in sessions.iter().zip(0..) {
@@ -386,7 +380,6 @@ fn sessions_stay_beside_a_stream_of_web_pages() {
 /// The classes of the web pages keep running out of old items. That must not put the idle sessions at risk.
 #[test]
 fn idle_small_sessions_stay_while_web_pages_of_many_sizes_are_read() {
-    larder_test_support::long_running!();
     let store = store(&testing::config(16));
     let sessions: Vec<String> = (0..750).map(|user| format!("session {user}")).collect();
     for (session, user) in sessions.iter().zip(0..) {
@@ -484,7 +477,6 @@ fn let_values_expire(store: &Store, second: u32) -> u32 {
 
 #[test]
 fn idle_sessions_do_not_go_stale_while_nothing_competes_for_the_memory() {
-    larder_test_support::long_running!();
     for pages_before in [0, 2000] {
         let lost = [
             |_: &Store, _| 0,
@@ -761,7 +753,6 @@ impl SessionMix {
 
 #[test]
 fn large_sessions_stay_beside_small_rows_with_every_policy() {
-    larder_test_support::long_running!();
     let default = testing::config(8).lru;
     let with_policy = |policy| LruConfig { policy, ..default };
     let flat = LruConfig {
@@ -804,7 +795,6 @@ fn large_sessions_stay_in_a_class_whose_items_went_unread() {
 
 #[test]
 fn old_compressed_items_do_not_displace_new_incompressible_ones() {
-    larder_test_support::long_running!();
     let store = compressing(4);
     let text = "a value that the dictionary knows. ".repeat(12);
     store.compress_with(text.clone().into_bytes());
@@ -873,7 +863,6 @@ fn a_burst_of_a_new_size_takes_the_oldest_items_of_every_class() {
 /// In this write-only load, the classes of large values keep running out of old items, so they often need a page.
 #[test]
 fn a_search_for_a_page_examines_few_classes() {
-    larder_test_support::long_running!();
     let store = store(&testing::config(16));
     // All values begin alike, so a dictionary would make them fit.
     store.set_compression(0, SharedDictionaries::Allowed);
@@ -946,7 +935,6 @@ fn one_read_of_an_upload_evicts_a_bounded_number_of_small_items() {
 
 #[test]
 fn a_steady_mix_of_sizes_relocates_few_items() {
-    larder_test_support::long_running!();
     let store = store(&testing::config(16));
     store.set_compression(0, SharedDictionaries::Allowed);
     let bytes = noise(30_000);

@@ -234,7 +234,6 @@ mod tests {
 
     #[test]
     fn estimates_match_stores_of_these_sizes() {
-        larder_test_support::long_running!();
         let store = |mebibytes| {
             let mut config = testing::config(mebibytes);
             config.workers = 1;
@@ -266,7 +265,6 @@ mod tests {
 
     #[test]
     fn estimates_include_compression() {
-        larder_test_support::long_running!();
         let store = |mebibytes| {
             let mut config = testing::config(mebibytes);
             config.workers = 1;
@@ -331,7 +329,6 @@ mod tests {
 
     #[test]
     fn the_simulation_has_a_limited_size_and_no_flushed_items() {
-        larder_test_support::long_running!();
         let store = Store::new(&testing::config(64)).unwrap();
         // Start by sampling more keys than the simulation may hold.
         store.sizing.lock().shift_min = 3;

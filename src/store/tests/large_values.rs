@@ -97,7 +97,6 @@ fn held_items(size: usize) -> u64 {
 
 #[test]
 fn values_of_every_size_are_about_as_dense_as_in_memcached() {
-    larder_test_support::long_running!();
     let sizes = HELD_BY_MEMCACHED.iter().rev().step_by(everyday_or(6, 1));
     let too_few = sizes.filter_map(|&(size, expected)| {
         let ratio = held_items(size) as f64 / expected as f64;

@@ -19,7 +19,6 @@ macro_rules! promises {
     ($($name:ident: $policies:expr,)*) => {
         $(#[test]
         fn $name() {
-            larder_test_support::long_running!();
             check($policies, Cache::$name);
         })*
     };

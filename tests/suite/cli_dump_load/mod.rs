@@ -189,7 +189,6 @@ fn gunzip(path: &Path) -> Vec<u8> {
 
 #[test]
 fn a_compressed_dump_is_resumed_wherever_it_was_cut() {
-    larder_test_support::long_running!();
     let from = Server::start(&[]);
     fill(&from, 30);
     let address = from.address().to_string();
@@ -385,7 +384,6 @@ fn a_dash_is_standard_output_or_input() {
 
 #[test]
 fn archives_compressed_by_gzip_are_loaded() {
-    larder_test_support::long_running!();
     let from = Server::start(&[]);
     fill(&from, 200);
     let folder = tempfile::tempdir().expect("a folder");
@@ -418,7 +416,6 @@ fn archives_compressed_by_gzip_are_loaded() {
 
 #[test]
 fn a_damaged_gzip_file_stores_nothing_and_a_damaged_pipe_advises_a_flush() {
-    larder_test_support::long_running!();
     let (from, to) = (Server::start(&[]), Server::start(&[]));
     fill(&from, 5000);
     let mut bytes = larder(&from.address().to_string(), &["dump", "--gzip"], b"").stdout;
@@ -708,7 +705,6 @@ fn load_distributes_items_by_the_placement_of_the_client() {
 
 #[test]
 fn an_interrupted_load_to_several_servers_is_resumed() {
-    larder_test_support::long_running!();
     let from = Server::start(&[]);
     fill(&from, 300);
     let nodes = [(); 2].map(|()| Server::start(&[]));

@@ -82,7 +82,6 @@ fn items_that_are_deleted_during_a_dump_are_counted() {
 
 #[test]
 fn items_that_move_during_a_dump_are_in_it_once() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
     let mut keys = fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 4000);
@@ -102,7 +101,6 @@ fn items_that_move_during_a_dump_are_in_it_once() {
 
 #[test]
 fn a_dump_during_endless_node_changes_fails_and_keeps_old_backups() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     fill(Rules::Ketama, &[&servers[0], &servers[1]], "key", 4000);
     let folder = tempfile::tempdir().expect("a folder");

@@ -32,7 +32,6 @@ fn read_list(server: &Server) -> (u32, String) {
 
 #[test]
 fn doctor_compares_the_nodes_of_two_lists_and_not_their_versions() {
-    larder_test_support::long_running!();
     let both = [(); 2].map(|()| start("version 1\na||11211\n"));
     let nodes = both.each_ref().map(|it| node(it));
     let serve = |host: &Host, version: u32, nodes: &[String]| {
@@ -204,7 +203,6 @@ fn invalid_cluster_settings_are_reported() {
 
 #[test]
 fn a_refused_list_is_reported_until_it_is_corrected() {
-    larder_test_support::long_running!();
     let others = [(); 2].map(|()| Server::start(&[]));
     let [first, second] = others.each_ref().map(node);
     let mut host = start(&format!("version 1\n{first}\n"));

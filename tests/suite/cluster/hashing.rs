@@ -97,7 +97,6 @@ fn while_php_reads(servers: &[Server], run: impl FnOnce()) {
 
 #[test]
 fn a_prefix_that_clients_do_not_hash_is_found_from_their_requests() {
-    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start_node(&[]);
     let first = name(&servers[0]);
@@ -117,7 +116,6 @@ fn a_prefix_that_clients_do_not_hash_is_found_from_their_requests() {
 
 #[test]
 fn an_option_names_a_prefix_that_clients_do_not_hash() {
-    larder_test_support::long_running!();
     let mut servers = cluster(3);
     let first = name(&servers[0]);
     fill(&servers);
@@ -148,7 +146,6 @@ fn an_option_names_a_prefix_that_clients_do_not_hash() {
 
 #[test]
 fn a_placement_that_requests_contradict_is_refused() {
-    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start_node(&[]);
     let first = name(&servers[0]);
@@ -168,7 +165,6 @@ fn a_placement_that_requests_contradict_is_refused() {
 
 #[test]
 fn requests_are_sampled_while_the_command_is_suspended() {
-    larder_test_support::long_running!();
     /// Longer than a command with `--placement` samples requests.
     const SUSPENSION: Duration = Duration::from_millis(1100);
     let servers = cluster(3);

@@ -160,7 +160,6 @@ fn live_and_stale(archive: &[u8]) -> [usize; 2] {
 
 #[test]
 fn a_dump_has_the_keys_of_two_schemes_and_can_select_one() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let schemes = [(Rules::Dalli, "a"), (Rules::Gomemcache, "b")];
     let keys = schemes.map(|(rules, prefix)| placed(&servers, rules, prefix));
@@ -179,7 +178,6 @@ fn a_dump_has_the_keys_of_two_schemes_and_can_select_one() {
 
 #[test]
 fn a_dump_takes_the_versions_of_one_library_for_one_scheme() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let keys = placed(&servers, Rules::PythonMemcached, "a");
     orphan(&servers, &keys);

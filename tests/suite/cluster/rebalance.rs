@@ -353,7 +353,6 @@ fn a_node_that_would_forget_the_list_cannot_join() {
 
 #[test]
 fn clients_with_a_ring_notice_no_node_change() {
-    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start_node(&["-m", "64"]);
     let first = &servers[0];
@@ -364,7 +363,6 @@ fn clients_with_a_ring_notice_no_node_change() {
 
 #[test]
 fn clients_by_list_order_notice_no_node_change() {
-    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start_node(&["-m", "64"]);
     let first = &servers[0];
@@ -375,7 +373,6 @@ fn clients_by_list_order_notice_no_node_change() {
 
 #[test]
 fn pymemcache_notices_no_replaced_node() {
-    larder_test_support::long_running!();
     let servers = cluster(3);
     let new = Server::start_node(&["-m", "64"]);
     let application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
@@ -385,7 +382,6 @@ fn pymemcache_notices_no_replaced_node() {
 
 #[test]
 fn a_change_ends_while_clients_write_all_items_all_the_time() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
     let running = Application::new(Rules::Pymemcache, servers[0].address(), 1000).start_writing();
@@ -396,7 +392,6 @@ fn a_change_ends_while_clients_write_all_items_all_the_time() {
 
 #[test]
 fn late_clients_are_named_and_forwarded_until_they_stop() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
     let mut application = Application::new(Rules::Pymemcache, servers[0].address(), key_count());
@@ -472,7 +467,6 @@ pub(super) fn count(server: &Server, keys: &[String]) -> usize {
 
 #[test]
 fn a_nearly_full_node_keeps_the_most_recently_used_items_of_both_nodes() {
-    larder_test_support::long_running!();
     let rules = Rules::Ketama;
     // Compressible values would all fit.
     let mut random = SeededRandom::from_seed(1);
@@ -511,7 +505,6 @@ pub(super) fn start_join(old: &Server, new: &Server, more: &[&str]) -> RunningCh
 
 #[test]
 fn flushed_items_do_not_return_with_a_copy() {
-    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], "key", 1000);
@@ -526,7 +519,6 @@ fn flushed_items_do_not_return_with_a_copy() {
 
 #[test]
 fn items_of_a_flushed_prefix_do_not_return_with_a_copy() {
-    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
     let flushed = fill(Rules::Ketama, &[old], "flushed:", 500);
@@ -549,7 +541,6 @@ fn items_of_a_flushed_prefix_do_not_return_with_a_copy() {
 
 #[test]
 fn writes_during_a_short_stall_of_the_command_are_migrated() {
-    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start_node(&["-m", "64"]));
     let keys = fill(Rules::Ketama, &[old], "key", 1000);

@@ -82,7 +82,6 @@ impl PublishedJoin {
 
 #[test]
 fn clients_do_not_notice_a_signal_before_the_publication() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let signals = [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL];
     let new = signals.map(|_| Server::start_node(&["-m", "64"]));
@@ -116,7 +115,6 @@ fn clients_do_not_notice_a_signal_before_the_publication() {
 
 #[test]
 fn clean_abandons_a_join_that_was_killed_before_the_publication() {
-    larder_test_support::long_running!();
     let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
     let keys = fill(Rules::Ketama, &[&old], "key", 3000);
     let change = start_join(&old, &new, &[]);
@@ -170,7 +168,6 @@ fn hand_over_after_the_publication(signal: Signal) {
 
 #[test]
 fn a_node_that_hangs_for_longer_than_the_timeout_of_the_command_loses_no_item() {
-    larder_test_support::long_running!();
     let servers = cluster(1);
     let (old, new) = (&servers[0], Server::start_node(&[]));
     let keys: Vec<_> = (0..100).map(|number| format!("key:{number}")).collect();
@@ -187,25 +184,21 @@ fn a_node_that_hangs_for_longer_than_the_timeout_of_the_command_loses_no_item() 
 
 #[test]
 fn sigint_after_the_publication_loses_no_item() {
-    larder_test_support::long_running!();
     hand_over_after_the_publication(Signal::INT);
 }
 
 #[test]
 fn sigterm_after_the_publication_loses_no_item() {
-    larder_test_support::long_running!();
     hand_over_after_the_publication(Signal::TERM);
 }
 
 #[test]
 fn sighup_after_the_publication_loses_no_item() {
-    larder_test_support::long_running!();
     hand_over_after_the_publication(Signal::HUP);
 }
 
 #[test]
 fn sigtstp_suspends_the_command_only_after_the_rebalance() {
-    larder_test_support::long_running!();
     let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
     let both = [&old, &new];
     let keys = fill(Rules::Ketama, &[&old], "key", 100);
@@ -268,19 +261,16 @@ fn kill_after_the_publication(cleans: bool) {
 
 #[test]
 fn sigkill_after_the_publication_closes_the_moving_keys_until_the_command_is_repeated() {
-    larder_test_support::long_running!();
     kill_after_the_publication(false);
 }
 
 #[test]
 fn clean_opens_the_keys_that_sigkill_has_closed() {
-    larder_test_support::long_running!();
     kill_after_the_publication(true);
 }
 
 #[test]
 fn a_leave_that_is_killed_and_repeated_under_load_gives_no_stale_value() {
-    larder_test_support::long_running!();
     let servers = cluster(3);
     let first = name(&servers[0]);
     let running = Application::new(Rules::Pymemcache, servers[0].address(), KEY_COUNT).start();
@@ -307,7 +297,6 @@ fn a_leave_that_is_killed_and_repeated_under_load_gives_no_stale_value() {
 
 #[test]
 fn a_second_change_at_the_same_time_is_refused() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = [(); 2].map(|()| Server::start_node(&[]));
     let all = [&servers[0], &servers[1], &new[0]];
@@ -332,7 +321,6 @@ fn a_second_change_at_the_same_time_is_refused() {
 
 #[test]
 fn a_join_is_repeated_after_an_old_node_has_restarted_during_the_copy() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::new(3, &["-U0", STATE]);
     cluster[1] = Host::new(&LASTING);
     let mut cluster = cluster.start();
@@ -395,19 +383,16 @@ fn restart_after_the_publication(index: usize) {
 
 #[test]
 fn an_old_node_that_restarts_after_the_publication_serves_no_stale_value() {
-    larder_test_support::long_running!();
     restart_after_the_publication(1);
 }
 
 #[test]
 fn a_new_node_that_restarts_after_the_publication_serves_no_stale_value() {
-    larder_test_support::long_running!();
     restart_after_the_publication(2);
 }
 
 #[test]
 fn a_new_node_that_dies_after_the_publication_can_be_removed_again() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let old = [&servers[0], &servers[1]];
     let new = start_on(free_port());

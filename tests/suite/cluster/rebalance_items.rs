@@ -83,7 +83,6 @@ fn moved_items_keep_key_flags_expiry_idle_time_stale_mark_and_value() {
 
 #[test]
 fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
-    larder_test_support::long_running!();
     let servers = cluster(1);
     let keys = fill(Rules::Ketama, &[&servers[0]], "key", 1000);
     for (flag, code, reason) in [
@@ -104,7 +103,6 @@ fn a_node_to_which_items_cannot_move_is_refused_before_anything_changes() {
 
 #[test]
 fn a_user_with_a_prefix_cannot_move_items_and_a_rate_limit_loses_none() {
-    larder_test_support::long_running!();
     let users = "root:pw\nuser root +@all\npart:pw\nuser part +@all ~key:*\nslow:pw\nuser slow +@all rate=300\n";
     let users = text_file(users);
     let servers = [(); 2].map(|()| Server::start_node(&["-S", "-Y", path_text(users.path())]));
@@ -168,7 +166,6 @@ fn items_move_over_tls_and_without_cas() {
 
 #[test]
 fn clean_deletes_the_copies_that_a_join_without_moving_has_left() {
-    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start_node(&["-m", "64"]));
     connect(&servers[..2]);
     let first = name(&servers[0]);
@@ -203,7 +200,6 @@ fn clean_deletes_the_copies_that_a_join_without_moving_has_left() {
 
 #[test]
 fn an_uncertain_scheme_is_asked_for_with_its_likely_values() {
-    larder_test_support::long_running!();
     let servers = cluster(3);
     let first = name(&servers[0]);
     let listed: Vec<_> = servers.iter().collect();
@@ -221,7 +217,6 @@ fn an_uncertain_scheme_is_asked_for_with_its_likely_values() {
 
 #[test]
 fn clean_refuses_behind_a_load_balancer() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -267,7 +262,6 @@ fn a_node_without_a_state_file_is_refused_although_a_file_has_its_list() {
 
 #[test]
 fn with_a_nodes_file_the_command_waits_for_the_new_list() {
-    larder_test_support::long_running!();
     let flags = ["-U0", STATE, "-oidle_timeout=2"];
     let cluster = Cluster::new(2, &flags).with_file(&[0]).start();
     let keys = fill(Rules::Ketama, &[&cluster[0]], "key", 1000);
@@ -306,7 +300,6 @@ fn with_a_nodes_file_the_command_waits_for_the_new_list() {
 
 #[test]
 fn no_other_command_publishes_a_change_that_was_given_up() {
-    larder_test_support::long_running!();
     let cluster = Cluster::new(4, &["-U0", STATE])
         .with_file(&[0, 1, 2])
         .start();
@@ -360,7 +353,6 @@ fn no_other_command_publishes_a_change_that_was_given_up() {
 
 #[test]
 fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() {
-    larder_test_support::long_running!();
     let cluster = Cluster::new(3, &["-U0", STATE]).with_file(&[0, 1]).start();
     fill(Rules::Ketama, &[&cluster[0], &cluster[1]], "key", 100);
     let join = ["join", &node(&cluster[2]), "--timeout=2"];
@@ -388,7 +380,6 @@ fn a_node_that_hangs_before_it_reads_the_file_does_not_block_a_change_forever() 
 
 #[test]
 fn a_killed_change_of_dns_names_is_finished_by_repeating_it() {
-    larder_test_support::long_running!();
     let cluster = Cluster::new(2, &["-U0", STATE, "--cluster-dns-names=FILES.nodes"]);
     let ports @ [old, new] = [0, 1].map(|index| cluster[index].port);
     cluster.declare(&format!("localhost:{old}\n"));

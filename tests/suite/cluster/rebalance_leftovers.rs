@@ -99,7 +99,6 @@ fn kill_replace_of_second(cluster: &Cluster) {
 
 #[test]
 fn an_abandoned_join_leaves_no_migrated_item_for_a_late_list() {
-    larder_test_support::long_running!();
     let cluster = start(&[]);
     kill_join(&cluster);
     let servers = cluster.servers();
@@ -111,7 +110,6 @@ fn an_abandoned_join_leaves_no_migrated_item_for_a_late_list() {
 
 #[test]
 fn an_abandoned_join_deletes_nothing_on_a_node_of_another_cluster() {
-    larder_test_support::long_running!();
     let cluster = start(&[]);
     kill_join(&cluster);
     let new = &cluster[2];
@@ -131,7 +129,6 @@ fn an_abandoned_join_deletes_nothing_on_a_node_of_another_cluster() {
 
 #[test]
 fn a_join_is_abandoned_although_the_new_node_is_unreachable() {
-    larder_test_support::long_running!();
     let mut cluster = start(&[]);
     kill_join(&cluster);
     cluster[2].stop(Signal::KILL);
@@ -148,7 +145,6 @@ fn a_join_is_abandoned_although_the_new_node_is_unreachable() {
 
 #[test]
 fn replication_pauses_during_a_join_and_resumes_by_itself_after_a_killed_one() {
-    larder_test_support::long_running!();
     let cluster = start_replicated();
     let listed = listed(&cluster);
     let mut were_paused = [false; 2];
@@ -162,7 +158,6 @@ fn replication_pauses_during_a_join_and_resumes_by_itself_after_a_killed_one() {
 
 #[test]
 fn a_record_of_release_0_13_is_reported_until_clean_removes_it() {
-    larder_test_support::long_running!();
     let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
     let keys = fill(RULES, &[&old], "key", 50);
     let left = ["larder:node-change", "larder:node-change-record"].map(str::to_owned);
@@ -178,7 +173,6 @@ fn a_record_of_release_0_13_is_reported_until_clean_removes_it() {
 
 #[test]
 fn only_a_migrating_join_of_an_empty_cluster_deletes_the_items_of_the_new_node() {
-    larder_test_support::long_running!();
     for (option, kept) in [("--json", 0), ("--no-move", 50), ("--dry-run", 50)] {
         let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
         let keys = fill(RULES, &[&new], "key", 50);
@@ -222,7 +216,6 @@ fn an_unreachable_node_is_not_taken_for_empty() {
 
 #[test]
 fn a_new_node_that_refuses_connections_is_not_listed_without_its_items() {
-    larder_test_support::long_running!();
     let old = Server::start_node(&[]);
     fill(RULES, &[&old], "key", 50);
     expect(&old, &["join", &entry(free_port())], 1, "Start it first");
@@ -231,7 +224,6 @@ fn a_new_node_that_refuses_connections_is_not_listed_without_its_items() {
 
 #[test]
 fn a_listed_server_keeps_its_items_if_it_joins_under_a_second_address() {
-    larder_test_support::long_running!();
     let port = free_port();
     let ip = fresh_address();
     let listen = format!("-l127.0.0.1:{port},{ip}:{port}");
@@ -295,7 +287,6 @@ fn a_join_between_a_declared_list_and_a_single_server_deletes_nothing() {
 
 #[test]
 fn abandoning_beside_a_failed_node_leaves_no_migrated_item() {
-    larder_test_support::long_running!();
     let mut cluster = start_replicated();
     kill_join(&cluster);
     let listed = listed(&cluster);
@@ -309,7 +300,6 @@ fn abandoning_beside_a_failed_node_leaves_no_migrated_item() {
 
 #[test]
 fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandoned() {
-    larder_test_support::long_running!();
     let mut cluster = start_replicated();
     cluster[1].stop(Signal::KILL);
     kill_replace_of_second(&cluster);
@@ -320,7 +310,6 @@ fn a_failed_node_that_returns_gets_its_items_although_its_replacement_is_abandon
 
 #[test]
 fn a_restart_loses_nothing_once_replication_has_resumed_after_a_killed_join() {
-    larder_test_support::long_running!();
     for has_snapshot in [false, true] {
         let mut cluster = start_replicated();
         let flags = &[REPLICATED, SNAPSHOT][..1 + usize::from(has_snapshot)];
@@ -337,7 +326,6 @@ fn a_restart_loses_nothing_once_replication_has_resumed_after_a_killed_join() {
 
 #[test]
 fn a_restart_that_adds_a_rule_after_a_killed_join_keeps_the_replicated_items() {
-    larder_test_support::long_running!();
     let mut cluster = start_replicated();
     cluster[1].restart(&[REPLICATED, SNAPSHOT]);
     await_replicas(&cluster, &KEYS);
@@ -353,7 +341,6 @@ fn a_restart_that_adds_a_rule_after_a_killed_join_keeps_the_replicated_items() {
 
 #[test]
 fn a_node_that_was_down_when_a_late_list_arrived_drops_its_replicated_items() {
-    larder_test_support::long_running!();
     let mut cluster = start_replicated();
     let flags = [REPLICATED, SNAPSHOT];
     cluster[1].restart(&flags);
@@ -388,7 +375,6 @@ fn a_node_that_was_down_when_a_late_list_arrived_drops_its_replicated_items() {
 #[test]
 fn a_node_that_was_frozen_when_a_late_list_arrived_drops_the_keys_of_its_failover_during_its_pause()
 {
-    larder_test_support::long_running!();
     let cluster = start_replicated();
     kill_join(&cluster);
     let [failover, frozen, new] = [0, 1, 2].map(|index| &*cluster[index]);
@@ -473,19 +459,16 @@ fn return_after_a_killed_replace(failover_restart: Restart) {
 
 #[test]
 fn a_failed_node_that_returns_with_its_snapshot_gets_the_changes_since_a_killed_replace() {
-    larder_test_support::long_running!();
     return_after_a_killed_replace(Restart::Never);
 }
 
 #[test]
 fn a_failover_node_that_restarts_after_a_killed_replace_causes_no_stale_value() {
-    larder_test_support::long_running!();
     return_after_a_killed_replace(Restart::AtOnce);
 }
 
 #[test]
 fn a_failover_node_that_restarts_after_the_pause_keeps_the_changes_since_a_killed_replace() {
-    larder_test_support::long_running!();
     return_after_a_killed_replace(Restart::AfterThePause);
 }
 

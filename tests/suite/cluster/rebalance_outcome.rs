@@ -31,7 +31,6 @@ fn node_count(server: &Server) -> usize {
 
 #[test]
 fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&[]);
     let all = [&servers[0], &servers[1], &new];
@@ -45,7 +44,6 @@ fn the_stored_keys_of_a_quiet_cluster_show_the_hashing_scheme() {
 
 #[test]
 fn several_nodes_join_in_one_rebalance() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = [(); 2].map(|()| Server::start_node(&[]));
     let all = [&servers[0], &servers[1], &new[0], &new[1]];
@@ -73,7 +71,6 @@ fn expect_refused_join(listed_count: usize, key_count: usize, words: &[&str], me
 
 #[test]
 fn a_nearly_empty_cluster_needs_a_placement_and_names_the_likely_one() {
-    larder_test_support::long_running!();
     expect_refused_join(
         2,
         30,
@@ -84,7 +81,6 @@ fn a_nearly_empty_cluster_needs_a_placement_and_names_the_likely_one() {
 
 #[test]
 fn a_single_node_needs_a_placement_because_its_keys_fit_every_scheme() {
-    larder_test_support::long_running!();
     expect_refused_join(1, 100, &[], "name the clients with --placement");
 }
 
@@ -100,7 +96,6 @@ fn schemes_that_disagree_are_refused() {
 
 #[test]
 fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
-    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start_node(&[]));
     let all = servers.each_ref();
     fill(RULES, &all[..2], "key", 300);
@@ -114,7 +109,6 @@ fn a_wrong_placement_deletes_nothing_after_a_change_without_migration() {
 
 #[test]
 fn a_quiet_cluster_can_be_cleaned_after_a_change_without_migration() {
-    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start_node(&[]));
     connect(&servers[..2]);
     let all = servers.each_ref();
@@ -132,7 +126,6 @@ fn a_quiet_cluster_can_be_cleaned_after_a_change_without_migration() {
 
 #[test]
 fn leave_waits_until_clients_have_left_the_node_but_ignores_monitoring() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let all = [&servers[0], &servers[1]];
     let keys = fill(RULES, &all, "key", 100);

@@ -31,7 +31,6 @@ fn join(server: &Server, new: &Server) -> String {
 
 #[test]
 fn sessions_locks_and_counters_are_the_same_for_clients_with_the_old_and_the_new_list() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
     let all = [&servers[0], &servers[1], &new];
@@ -86,7 +85,6 @@ fn a_node_that_finds_itself_removed_at_startup_drops_its_items() {
 
 #[test]
 fn a_node_that_has_missed_its_removal_joins_again_without_its_items() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::new(2, &["-U0", STATE]);
     cluster[1] = Host::new(&LASTING);
     let mut cluster = cluster.start();
@@ -104,7 +102,6 @@ fn a_node_that_has_missed_its_removal_joins_again_without_its_items() {
 
 #[test]
 fn without_requests_no_value_is_old_after_changes_with_named_clients() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
     let old = [&servers[0], &servers[1]];
@@ -123,7 +120,6 @@ fn without_requests_no_value_is_old_after_changes_with_named_clients() {
 
 #[test]
 fn a_suspended_change_ends_if_another_operator_has_changed_the_nodes() {
-    larder_test_support::long_running!();
     let servers = cluster(1);
     let new = [(); 2].map(|()| Server::start_node(&["-m", "64"]));
     let first = &servers[0];
@@ -183,7 +179,6 @@ fn moved_items_keep_their_time_to_live_if_the_clocks_differ() {
 
 #[test]
 fn a_wrong_placement_is_refused_while_clients_are_active() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
     let application = Application::new(Rules::Pymemcache, servers[0].address(), 2000);
@@ -200,7 +195,6 @@ fn a_wrong_placement_is_refused_while_clients_are_active() {
 
 #[test]
 fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
-    larder_test_support::long_running!();
     let servers = [(); 3].map(|()| Server::start_node(&["-m", "64"]));
     connect(&servers);
     let all = servers.each_ref();
@@ -235,7 +229,6 @@ fn without_requests_a_placement_is_refused_if_most_items_are_elsewhere() {
 
 #[test]
 fn a_cas_value_of_one_node_does_not_match_on_the_other() {
-    larder_test_support::long_running!();
     let [old, new] = [(); 2].map(|()| Server::start_node(&[]));
     let keys = fill(Rules::Ketama, &[&old], "key", 100);
     let cas_values = |server: &Server| {
@@ -272,7 +265,6 @@ fn a_cas_value_of_one_node_does_not_match_on_the_other() {
 
 #[test]
 fn orphaned_keys_do_not_return_with_the_next_change() {
-    larder_test_support::long_running!();
     let servers = cluster(2);
     let new = Server::start_node(&["-m", "64"]);
     let old = [&servers[0], &servers[1]];

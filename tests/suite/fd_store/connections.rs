@@ -244,7 +244,6 @@ fn a_connection_that_the_new_settings_do_not_admit_is_closed() {
 #[test]
 fn many_connections_pass_as_far_as_the_connection_limit_allows() {
     const COUNT: usize = 12_000;
-    larder_test_support::long_running!();
     needs!("python3");
     let Some(_descriptors) = reserve_descriptors(COUNT as u64) else {
         return;

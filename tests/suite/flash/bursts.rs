@@ -15,7 +15,6 @@ fn set(client: &mut Client, key: &str, value: &str) {
 
 #[test]
 fn bursts_leave_the_values_on_flash() {
-    larder_test_support::long_running!();
     let mut blocks = code_blocks("docs/flash.md").into_iter();
     let recipe = blocks.find(|block| block.section == "A chunk cache");
     let directory = tempfile::tempdir().expect("a directory");

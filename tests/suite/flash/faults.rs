@@ -152,7 +152,6 @@ fn expect_newest_on_flash(server: &Server) {
 
 #[test]
 fn a_full_disk_works_like_a_full_file() {
-    larder_test_support::long_running!();
     let folder = tempfile::tempdir().expect("a folder");
     let here = folder.path().to_str().expect("text");
     let flags = FLAGS.replace("FOLDER", here);

@@ -21,7 +21,6 @@ fn load(file_size: &str, count: u64, size: usize) -> Server {
 
 #[test]
 fn a_load_evicts_nothing_while_the_file_has_space() {
-    larder_test_support::long_running!();
     for (count, size) in [(24_000, 2_000), (2_400, 20_000), (60, 900_000)] {
         let server = load("128m", count, size);
         let mut client = server.connect();
@@ -32,7 +31,6 @@ fn a_load_evicts_nothing_while_the_file_has_space() {
 
 #[test]
 fn a_load_does_not_wait_for_a_full_file() {
-    larder_test_support::long_running!();
     let server = load("8m", 2_400, 20_000);
     let mut client = server.connect();
     assert!(client.stat("extstore_objects_evicted") > 0);
@@ -41,7 +39,6 @@ fn a_load_does_not_wait_for_a_full_file() {
 
 #[test]
 fn all_loaded_values_can_move_to_flash() {
-    larder_test_support::long_running!();
     const COUNT: u64 = 12_000;
     let server = load("128m", COUNT, 2_000);
     let mut client = server.connect();

@@ -35,7 +35,6 @@ fn store(client: &mut Client, keys: Range<usize>, size_of: impl Fn(usize) -> usi
 
 #[test]
 fn compaction_does_not_hold_a_whole_page() {
-    larder_test_support::long_running!();
     for option in NO_EVICTION {
         const COUNT: usize = 200;
         // Records lie within a window, cross its end, and span several windows.
@@ -88,7 +87,6 @@ fn stall(server: &Server, keys: &str) -> Client {
 
 #[test]
 fn slow_readers_hold_little_memory_and_block_nobody() {
-    larder_test_support::long_running!();
     let Some((server, mut client)) = start_with_large_values() else {
         return;
     };
@@ -108,7 +106,6 @@ fn slow_readers_hold_little_memory_and_block_nobody() {
 
 #[test]
 fn a_slow_reader_gets_its_value_although_the_file_is_overwritten() {
-    larder_test_support::long_running!();
     let Some((server, mut client)) = start_with_large_values() else {
         return;
     };

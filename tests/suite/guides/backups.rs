@@ -30,7 +30,6 @@ pub(super) fn start_cluster(count: usize) -> Vec<Server> {
 
 #[test]
 fn a_backup_of_five_nodes_is_copied_and_restored_to_three() {
-    larder_test_support::long_running!();
     let (old, new) = (start_cluster(5), start_cluster(3));
     let [from, to] = [&old, &new].map(|cluster| cluster[0].address().to_string());
     let cluster = ["--cluster", "--placement", "ketama-weighted"];

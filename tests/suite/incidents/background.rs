@@ -9,7 +9,6 @@ const DAYS_40_S: u64 = 40 * 86_400;
 
 #[test]
 fn a_certificate_that_expires() {
-    larder_test_support::long_running!();
     let authority = Authority::new();
     authority.renew_for("server", Duration::from_secs(DAYS_40_S));
     let mut site = Site::start_with_good_past(&["-Z", "-o", &authority.words()]);

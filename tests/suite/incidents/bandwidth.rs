@@ -4,7 +4,6 @@ use super::Site;
 
 #[test]
 fn a_popular_value_that_becomes_large() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let value = "x".repeat(1_000_000);
     site.client.ask(

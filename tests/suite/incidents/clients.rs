@@ -14,7 +14,6 @@ const CALM_CLIENTS: usize = 20;
 
 #[test]
 fn the_connection_limit() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&["-c", "30"]);
     // One more is open, that of the application.
     let crowd: Vec<Client> = (0..29).map(|_| site.server.connect()).collect();
@@ -72,7 +71,6 @@ fn a_pause_of_the_process() {
 
 #[test]
 fn a_client_that_floods_the_server() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut calm: Vec<Client> = (0..CALM_CLIENTS).map(|_| site.server.connect()).collect();
     let mut flood = site.server.connect();
@@ -98,7 +96,6 @@ fn a_client_that_floods_the_server() {
 
 #[test]
 fn a_hot_key() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut clients: Vec<Client> = (0..CALM_CLIENTS).map(|_| site.server.connect()).collect();
     let words = [
@@ -117,7 +114,6 @@ fn a_hot_key() {
 
 #[test]
 fn a_connection_for_each_request() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let words = ["connections were opened for", "persistent connections"];
     site.expect_cause(&words, |site| {
@@ -130,7 +126,6 @@ fn a_connection_for_each_request() {
 
 #[test]
 fn a_wrong_password() {
-    larder_test_support::long_running!();
     let users = text_file("app:new-password\n");
     let path = users.path().to_string_lossy();
     let mut site = Site::start(&["-Y", &path]);
@@ -170,7 +165,6 @@ fn the_host_of_a_request_is_known_after_its_connection_has_closed() {
 
 #[test]
 fn clients_that_no_longer_reach_the_server() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let words = [
         "requests fell from",
@@ -187,7 +181,6 @@ fn clients_that_no_longer_reach_the_server() {
 
 #[test]
 fn short_pauses_with_a_period_of_100_ms() {
-    larder_test_support::long_running!();
     let mut site = Site::start(&[]);
     let mut measured_us = |name| {
         let text = site.client.find_stat("stats recent", name);

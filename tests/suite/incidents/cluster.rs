@@ -46,7 +46,6 @@ fn peer_state(site: &mut Site, index: usize) -> String {
 
 #[test]
 fn a_frozen_node_is_unreachable_until_it_resumes() {
-    larder_test_support::long_running!();
     let (mut site, peer, _nodes) = start_cluster();
     peer.pause();
     site.pass_ten_seconds();
@@ -57,7 +56,6 @@ fn a_frozen_node_is_unreachable_until_it_resumes() {
 
 #[test]
 fn the_probes_of_a_node_are_no_failures_even_with_tls() {
-    larder_test_support::long_running!();
     let authority = Authority::new();
     let [first, second] = [free_port(), free_port()];
     let nodes = text_file(&format!("a|127.0.0.1|{first}\nb|127.0.0.1|{second}\n"));
@@ -78,7 +76,6 @@ fn the_probes_of_a_node_are_no_failures_even_with_tls() {
 
 #[test]
 fn clients_that_cannot_reach_one_node() {
-    larder_test_support::long_running!();
     let (mut site, peers, _nodes) = start_nodes(2, &["--copies=s:=gomemcache"]);
     // The first node is the failover node of the third.
     let write = |site: &mut Site, owners: &[u32]| {

@@ -5,7 +5,6 @@ use crate::support::process::wait_until;
 
 #[test]
 fn a_value_that_is_too_large_is_named_with_its_key_and_size() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let set = format!("set catalog 0 0 1100000\r\n{}\r\n", "x".repeat(1_100_000));
     let words = ["catalog", "1,100,000 bytes", "127.0.0.1", "raise -I"];
@@ -115,7 +114,6 @@ fn sessions_that_are_renewed_with_a_ttl_above_30_days_are_a_warning() {
 
 #[test]
 fn longer_ttls_are_not_advised_in_the_first_minutes_of_such_renewals() {
-    larder_test_support::long_running!();
     let mut site = Site::start(&[]);
     let visit = |site: &mut Site, ttl_s: u32| {
         for number in 0..200 {

@@ -8,7 +8,6 @@ const KEY_COUNT: usize = 3000;
 
 #[test]
 fn the_reads_of_a_key_migration_are_neither_hits_nor_misses() {
-    larder_test_support::long_running!();
     let servers = [(); 2].map(|()| Server::start_node(&["-t", "1", "-o", "hot_key_sample=1"]));
     let [staying, passing] = [0, 1].map(|index| servers[index].address().to_string());
     let sets = (0..KEY_COUNT).map(|number| format!("set user:{number} 0 0 1 noreply\r\nv\r\n"));

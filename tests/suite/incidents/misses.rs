@@ -19,7 +19,6 @@ fn request_and_store(client: &mut Client, keys: impl Iterator<Item = String>) {
 
 #[test]
 fn a_deploy_with_a_new_key_prefix() {
-    larder_test_support::long_running!();
     let words = [
         "the hit ratio was 100 %, fell below",
         "is now 0 %",
@@ -34,7 +33,6 @@ fn a_deploy_with_a_new_key_prefix() {
 /// Both versions share the prefix `shop`, whose subtotal must not be taken for the cause.
 #[test]
 fn a_deploy_with_a_new_version_behind_a_common_prefix() {
-    larder_test_support::long_running!();
     let words = ["100 % of the misses are for the prefix", "shop:v2"];
     let mut site = Site::start_with_good_past(&[]);
     // Afterwards, the samples of the hot keys have only the new prefix.
@@ -46,7 +44,6 @@ fn a_deploy_with_a_new_version_behind_a_common_prefix() {
 
 #[test]
 fn a_client_that_sends_flush_all_again_and_again() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut script = site.server.connect();
     let words = [
@@ -65,7 +62,6 @@ fn a_client_that_sends_flush_all_again_and_again() {
 
 #[test]
 fn a_restart() {
-    larder_test_support::long_running!();
     drop(Site::start_with_good_past(&[]));
     let words = [
         "the server started",
@@ -79,7 +75,6 @@ fn a_restart() {
 
 #[test]
 fn many_clients_that_compute_a_popular_page_when_it_expires() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut crowd: Vec<Client> = (0..CROWD).map(|_| site.server.connect()).collect();
     let words = ["page:front", "cache stampede", "--grace", "--wait"];
@@ -97,7 +92,6 @@ fn many_clients_that_compute_a_popular_page_when_it_expires() {
 
 #[test]
 fn too_little_memory() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut client = site.server.connect();
     site.expect_cause(
@@ -112,7 +106,6 @@ fn too_little_memory() {
 
 #[test]
 fn a_crawler_that_reads_each_key_once() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut crawler = site.server.connect();
     let mut round = 0;
@@ -135,7 +128,6 @@ fn a_crawler_that_reads_each_key_once() {
 
 #[test]
 fn a_client_that_sends_flush_prefix_again_and_again() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&[]);
     let mut script = site.server.connect();
     let words = [
@@ -153,7 +145,6 @@ fn a_client_that_sends_flush_prefix_again_and_again() {
 
 #[test]
 fn evictions_that_lower_the_hit_ratio_by_a_few_points() {
-    larder_test_support::long_running!();
     let mut site = Site::start_with_good_past(&["-m", "8"]);
     let mut client = site.server.connect();
     let keys = || (0..2000).map(|number| format!("page:n{number}"));
@@ -193,7 +184,6 @@ fn sessions_that_are_read_with_gat_outweigh_a_probe_that_misses() {
 /// Each round, users log in, and others return whose sessions have been evicted. Those get a new session.
 #[test]
 fn a_session_store_that_evicts_at_a_high_and_steady_hit_ratio() {
-    larder_test_support::long_running!();
     let mut site = Site::start(&["-m", "8"]);
     let value = incompressible(8192);
     let mut round = 0_usize;
@@ -220,7 +210,6 @@ fn a_session_store_that_evicts_at_a_high_and_steady_hit_ratio() {
 
 #[test]
 fn a_full_cache_whose_clients_store_what_they_miss_is_fine() {
-    larder_test_support::long_running!();
     let mut site = Site::start(&["-m", "8"]);
     for round in 0..12 {
         // Roughly a Zipf distribution, over five times as many keys as fit.

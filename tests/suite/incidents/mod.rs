@@ -202,7 +202,6 @@ fn rows(page: &str, section: &str) -> Vec<String> {
 
 #[test]
 fn without_an_incident_there_is_no_warning() {
-    larder_test_support::long_running!();
     let site = Site::start_with_good_past(&[]);
     for finding in site.first_findings() {
         // The page omits the checks that are fine.

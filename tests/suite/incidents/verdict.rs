@@ -90,7 +90,6 @@ fn a_check_that_is_silenced_for_one_run_is_shown_but_does_not_fail() {
 
 #[test]
 fn a_reload_silences_a_check_and_restores_it() {
-    larder_test_support::long_running!();
     for option in NO_EVICTION {
         let settings = text_file("");
         let server = Server::start(&[option, "-m", "2", "--config", path_text(settings.path())]);

@@ -55,7 +55,6 @@ fn assert_caveat(checked: &Exited, setting: &str) {
 
 #[test]
 fn files_that_startup_cannot_use_are_errors() {
-    larder_test_support::long_running!();
     let directory = tempfile::tempdir().expect("a directory");
     let directory = directory.path();
     write(&directory.join("text"), "Not larderd's file.\n", 0o600);

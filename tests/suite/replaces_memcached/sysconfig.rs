@@ -63,7 +63,6 @@ fn discarded_options_cause_a_warning_with_both_line_numbers() {
 
 #[test]
 fn discarded_options_cannot_turn_off_authentication_or_tls() {
-    larder_test_support::long_running!();
     for (first, second, lost) in [
         ("-Y /etc/users", "-t 2", "authentication"),
         ("-m $SIZE --auth-file=$USERS", "", "authentication"),

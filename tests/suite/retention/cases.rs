@@ -16,7 +16,6 @@ fn check(layout: Layout, groups: &[Group], phases: &[Phase]) {
 
 #[test]
 fn a_rewritten_large_value_does_not_drain_its_shard() {
-    larder_test_support::long_running!();
     check(
         Layout::new(16, 2),
         &[
@@ -114,7 +113,6 @@ fn a_long_pause_does_not_make_all_items_equally_old() {
 
 #[test]
 fn one_read_saves_an_item_at_the_tail() {
-    larder_test_support::long_running!();
     check(
         ONE_SHARD,
         &[Group::new(Stream, 1000, 0.0), Group::new(Lookup, 1000, 0.5)],
@@ -155,7 +153,6 @@ fn with_device(device: Device, phase: Phase) -> Phase {
 
 #[test]
 fn items_that_are_too_small_for_flash_displace_old_stubs() {
-    larder_test_support::long_running!();
     for device in [Device::Fast, Device::Stalled] {
         check_beside_stubs(
             1.1,
@@ -167,14 +164,12 @@ fn items_that_are_too_small_for_flash_displace_old_stubs() {
 
 #[test]
 fn values_displace_old_stubs_once_the_device_has_failed() {
-    larder_test_support::long_running!();
     let outage = with_device(Device::Failed, Phase::new(&[1.0], 1.0, 30));
     check_beside_stubs(1.1, &[Group::new(Stream, 20_000, 0.0)], &[outage]);
 }
 
 #[test]
 fn a_few_stubs_outlast_a_failed_device_and_a_flood_of_small_items() {
-    larder_test_support::long_running!();
     for (device, size) in [(Device::Failed, 20_000), (Device::Fast, 330)] {
         let flood = with_device(device, Phase::new(&[1.0], 3.0, 30));
         let left = check_beside_stubs(0.08, &[Group::new(Stream, size, 0.0)], &[flood]);
@@ -184,7 +179,6 @@ fn a_few_stubs_outlast_a_failed_device_and_a_flood_of_small_items() {
 
 #[test]
 fn a_burst_leaves_both_the_stubs_and_the_sessions() {
-    larder_test_support::long_running!();
     for stub_share in [0.1, 0.3, 0.7] {
         let left = check_beside_stubs(
             stub_share,

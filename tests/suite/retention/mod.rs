@@ -66,7 +66,6 @@ fn search_across<C: Cache>(
 
 #[test]
 fn the_store_keeps_recent_items() {
-    larder_test_support::long_running!();
     search(
         everyday_or(3, 12),
         Workload::random,
@@ -77,7 +76,6 @@ fn the_store_keeps_recent_items() {
 
 #[test]
 fn the_store_keeps_recent_items_in_several_arenas() {
-    larder_test_support::long_running!();
     let layout = Layout {
         arenas: 8,
         ..Layout::new(128, 16)
@@ -94,7 +92,6 @@ fn the_store_keeps_recent_items_in_several_arenas() {
 
 #[test]
 fn the_store_keeps_recent_items_at_full_speed() {
-    larder_test_support::long_running!();
     search(
         everyday_or(3, 12),
         Workload::at_full_speed,
@@ -105,13 +102,11 @@ fn the_store_keeps_recent_items_at_full_speed() {
 
 #[test]
 fn the_store_keeps_recent_items_among_large_compressed_ones() {
-    larder_test_support::long_running!();
     search(2, Workload::with_large_values, &SMALL, SimulatedStore::new);
 }
 
 #[test]
 fn the_store_keeps_recent_items_beside_flash() {
-    larder_test_support::long_running!();
     search(
         everyday_or(2, 6),
         Workload::with_flash,
@@ -134,7 +129,6 @@ fn the_store_keeps_recent_items_beside_flash_in_many_workloads() {
 
 #[test]
 fn the_store_keeps_recent_items_across_snapshots() {
-    larder_test_support::long_running!();
     search_across(
         everyday_or(1, 4),
         Workload::random,
@@ -158,7 +152,6 @@ fn the_daemon_keeps_recent_items_across_rebalancing() {
 
 #[test]
 fn the_daemon_keeps_recent_items() {
-    larder_test_support::long_running!();
     search(2, Workload::random, &SMALL, Daemon::start);
 }
 

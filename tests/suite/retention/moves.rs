@@ -84,7 +84,6 @@ fn recency_survives_a_warm_restart() {
 
 #[test]
 fn recency_survives_rebalancing() {
-    larder_test_support::long_running!();
     let new = Server::start_node(&FLAGS);
     replace(&start_with_sessions(&FLAGS), &new);
     assert_sessions_outlast_writes(&mut new.connect());

@@ -260,7 +260,6 @@ fn load(client: u64, address: SocketAddr, answered: &AtomicU64) {
 
 #[test]
 fn values_are_intact_after_sigkill_under_load() {
-    larder_test_support::long_running!();
     let setup = Setup::new();
     let mut restored = 0;
     for round in 0..3 {
@@ -656,7 +655,6 @@ fn a_snapshot_that_cannot_be_read_is_kept() {
 
 #[test]
 fn a_snapshot_is_kept_only_if_a_lower_limit_drops_many_items_or_any_without_eviction() {
-    larder_test_support::long_running!();
     let setup = Setup::new();
     let kept = setup.folder.path().join("snapshot.not-loaded");
     let server = setup.start(&["-I", "2m"]);

@@ -60,7 +60,6 @@ fn expect_items(server: &Server, client_flags: u32) {
 
 #[test]
 fn the_advice_restores_the_newest_values_also_the_second_time() {
-    larder_test_support::long_running!();
     for is_warm in [false, true] {
         let setup = Setup::new();
         let memory = setup.folder.path().join("memory");
@@ -111,7 +110,6 @@ fn a_snapshot_that_does_not_fit_is_preserved_at_once_and_not_loaded_again() {
 
 #[test]
 fn a_crash_loop_leaves_a_snapshot_under_its_only_name() {
-    larder_test_support::long_running!();
     let setup = Setup::new();
     fs::write(setup.preserved(""), "earlier").expect("a file");
     let snapshot = setup.fill(&[], 1);
@@ -147,7 +145,6 @@ fn the_first_the_largest_and_the_newest_snapshot_remain() {
 /// Each of these processes stops before it has evicted down to its limit, so the next one preserves a snapshot too.
 #[test]
 fn repeated_warm_restarts_with_a_low_limit_leave_a_complete_snapshot() {
-    larder_test_support::long_running!();
     let setup = Setup::new();
     let memory = setup.folder.path().join("memory");
     let flags = ["-e", path_text(&memory)];

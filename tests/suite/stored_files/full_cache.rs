@@ -132,7 +132,6 @@ fn expect_all_items(server: &Server, archive: &Archive) {
 
 #[test]
 fn the_memory_file_of_a_full_compressed_cache_opens_whole_and_stays_whole() {
-    larder_test_support::long_running!();
     for archive in &ARCHIVES {
         let directory = unpacked(archive.name);
         // The second start opens what this version has saved.
@@ -146,7 +145,6 @@ fn the_memory_file_of_a_full_compressed_cache_opens_whole_and_stays_whole() {
 
 #[test]
 fn the_snapshot_of_a_full_compressed_cache_opens_whole() {
-    larder_test_support::long_running!();
     for archive in ARCHIVES.iter().chain([&FORMAT_004]) {
         let directory = unpacked(archive.name);
         let server = start("--snapshot", &directory.path().join("snapshot"));

@@ -21,7 +21,6 @@ fn start(folder: &Path) -> Server {
 
 #[test]
 fn memory_files_of_all_versions_open_whole_and_stay_whole() {
-    larder_test_support::long_running!();
     for version in [
         "0.1.0",
         "0.2.0",
@@ -51,7 +50,6 @@ fn memory_files_of_all_versions_open_whole_and_stay_whole() {
 /// four arenas.
 #[test]
 fn memory_files_of_large_limits_open_whole_and_stay_whole() {
-    larder_test_support::long_running!();
     if !host_allows(64 * GIB) {
         return;
     }
@@ -80,7 +78,6 @@ fn a_stored_large_value_is_still_compressed() {
 
 #[test]
 fn memory_of_all_versions_in_the_fd_store_opens_whole() {
-    larder_test_support::long_running!();
     needs!("python3");
     for version in [
         "0.1.0", "0.2.0", "002", "0.4.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0",

@@ -75,7 +75,6 @@ fn continue_from(changed: Node, peer: Node, version: &str, persistence: Persiste
 
 #[test]
 fn a_primary_delivers_the_changes_that_its_standby_has_missed() {
-    larder_test_support::long_running!();
     for (version, persistence) in RECORDINGS {
         continue_from(PRIMARY, STANDBY, version, persistence);
     }
@@ -83,7 +82,6 @@ fn a_primary_delivers_the_changes_that_its_standby_has_missed() {
 
 #[test]
 fn a_standby_delivers_the_changes_that_it_took_while_the_primary_was_down() {
-    larder_test_support::long_running!();
     for (version, persistence) in RECORDINGS {
         continue_from(STANDBY, PRIMARY, version, persistence);
     }

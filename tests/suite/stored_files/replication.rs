@@ -86,7 +86,6 @@ pub(super) fn changed_values() -> Vec<Option<String>> {
 
 #[test]
 fn replicating_nodes_continue_with_their_items_node_list_and_dirty_set() {
-    larder_test_support::long_running!();
     let _reservation = reserve_addresses();
     continue_from("replication-0.5.0.tar.gz", SNAPSHOT);
     continue_from("replication-0.6.0.tar.gz", MEMORY_FILE);

@@ -6,7 +6,6 @@ use crate::support::{Server, path_text, text_file};
 
 #[test]
 fn users_of_all_releases_log_in() {
-    larder_test_support::long_running!();
     let users = stored_file("users-0.1.0");
     let (right, wrong) = (text_file("x\n"), text_file("y\n"));
     for (mode, protocol) in [(None, None), (Some("-S"), Some("--binary"))] {

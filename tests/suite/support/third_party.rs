@@ -1,7 +1,6 @@
 //! Third-party programs: clients, memcached, etcd, Prometheus, OpenSSL.
 //!
-//! `make deps` installs them. A test lists the ones that it uses with [`needs!`], and the [`Tier`] decides whether it
-//! runs.
+//! `make deps` installs them. A test lists the ones that it uses with [`needs!`].
 
 use std::ffi::OsStr;
 use std::io::{Read, Write};
@@ -11,10 +10,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use super::process::{TIMEOUT_VARIABLE, test_timeout, test_timeout_s};
-use super::tier::{Tier, leave_to_test_all, skip};
-
-/// What `make test` uses if the host has it.
-const BASIC: [&str; 5] = ["cc", "make", "pymemcache", "python3", "script"];
+use super::tier::{requires_programs, skip};
 
 /// Runs a program. Returns its exit code and its output with errors.
 pub(crate) fn run(command: &mut Command, input: &str) -> (Option<i32>, String) {
@@ -41,24 +37,19 @@ macro_rules! needs {
 }
 pub(crate) use needs;
 
-/// Reports the test as skipped if a program or group of clients is not available in this tier.
+/// Reports the test as skipped if a program or group of clients is missing, unless the run requires them.
 pub(crate) fn is_missing(names: &[&str]) -> bool {
     if names.contains(&"helm") && !cfg!(target_arch = "x86_64") && !is_installed("helm") {
         skip("helm is not in PATH, and `make deps` installs it only on x86-64");
         return true;
     }
-    let mut names = names.iter();
-    match Tier::current() {
-        Tier::Installed => names
-            .find(|name| !is_installed(name))
-            .inspect(|name| skip(&format!("{name} not installed, run `make deps`")))
-            .is_some(),
-        Tier::Basic => names
-            .find(|name| !BASIC.contains(name) || !is_installed(name))
-            .inspect(|name| leave_to_test_all(name))
-            .is_some(),
-        Tier::All => false,
+    if requires_programs() {
+        return false;
     }
+    let missing = names.iter().find(|name| !is_installed(name));
+    missing
+        .inspect(|name| skip(&format!("{name} not installed, run `make deps`")))
+        .is_some()
 }
 
 fn is_installed(name: &str) -> bool {

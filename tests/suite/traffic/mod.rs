@@ -228,7 +228,6 @@ fn run_setting(setting: &Setting, seed: u64, limit: Limit) {
 
 #[test]
 fn random_traffic_gets_correct_replies() {
-    larder_test_support::long_running!();
     let time = Duration::from_secs(scaled(everyday_or(3, 20), 120, 3600));
     let settings = selected(|setting| !setting.is_cold());
     if settings.is_empty() {
@@ -251,7 +250,6 @@ fn random_traffic_gets_correct_replies() {
 
 #[test]
 fn commands_on_cold_compressed_items_get_correct_replies() {
-    larder_test_support::long_running!();
     run_cold(
         |setting| setting.is_cold() && !setting.has_large_values(),
         1,

@@ -66,7 +66,6 @@ fn memory(node: &SimulatedNode) -> usize {
 
 #[test]
 fn an_absent_peer_has_room_for_as_many_tombstones_as_in_release_0_7_0() {
-    larder_test_support::long_running!();
     for key_size in [8, 42, 250] {
         for (limit, capacity) in [(64 << 20, 256_usize << 10), (3200 << 20, 1 << 20)] {
             let limits = one_stripe(limit);

@@ -66,7 +66,6 @@ fn overlapping_faults_expose_omitted_safeguards() {
 
 #[test]
 fn routine_operations_expose_omitted_safeguards() {
-    larder_test_support::long_running!();
     for omitted in [
         Omission::Engine(Safeguard::RecoverFirst),
         Omission::Engine(Safeguard::NoListWaits),

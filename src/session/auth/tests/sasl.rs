@@ -79,7 +79,6 @@ fn counted(server: &TestServer) -> (u64, u64) {
 
 #[test]
 fn only_mechanisms_and_version_are_served_before_login() {
-    larder_test_support::long_running!();
     for opcode in 0..=0xff {
         let server = server();
         let mut client = server.client(1);

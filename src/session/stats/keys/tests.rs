@@ -190,7 +190,6 @@ fn hits_and_sets_are_counted_by_ttl() {
 
 #[test]
 fn big_keys_are_searched_between_requests_of_other_clients() {
-    larder_test_support::long_running!();
     let server = server(1);
     let mut client = server.client(1);
     for number in 0..40_000 {
@@ -229,7 +228,6 @@ fn big_keys_are_searched_between_requests_of_other_clients() {
 
 #[test]
 fn the_memory_of_prefixes_is_estimated_from_a_sample_of_many_items() {
-    larder_test_support::long_running!();
     let server = server(1);
     let mut client = server.client(1);
     let set = |number| {

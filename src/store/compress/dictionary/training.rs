@@ -143,7 +143,6 @@ mod tests {
 
     #[test]
     fn a_full_dictionary_has_every_template_whatever_the_size_of_the_sample() {
-        larder_test_support::long_running!();
         const TEMPLATE_COUNT: usize = 9;
         let template = |number| format!("template {} ", number % TEMPLATE_COUNT).repeat(200);
         for count in 160..200 {

@@ -101,7 +101,6 @@ impl Site {
 
 #[test]
 fn a_job_gets_the_memory_of_abandoned_rows() {
-    larder_test_support::long_running!();
     let changes: [fn(&mut StoreConfig); 5] = [
         |_| (),
         |config| config.lru.segmented = false,

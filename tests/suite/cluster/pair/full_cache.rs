@@ -130,7 +130,6 @@ fn active_sessions_survive_when_the_primary_is_cut_off() {
 
 #[test]
 fn recency_survives_a_rolling_restart() {
-    larder_test_support::long_running!();
     let mut pair = Pair::start(&moves::FLAGS);
     moves::fill(&mut pair.connect(Role::Primary));
     moves::pass_time(&mut pair.connect(Role::Primary));

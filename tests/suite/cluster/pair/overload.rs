@@ -22,7 +22,6 @@ fn store(client: &mut Client, numbers: Range<usize>, value: &str) {
 
 #[test]
 fn a_stalled_standby_catches_up_without_a_resync() {
-    larder_test_support::long_running!();
     let pair = Pair::start(&[]);
     let count = |name| pair.stat(Role::Primary, name).parse::<u64>().unwrap();
     let mut primary = pair.connect(Role::Primary);

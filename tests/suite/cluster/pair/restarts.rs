@@ -46,7 +46,6 @@ fn no_session_is_lost_if_both_nodes_reboot_and_the_standby_starts_first() {
 
 #[test]
 fn nodes_with_several_arenas_refill_each_other() {
-    larder_test_support::long_running!();
     if !host_allows(128 * GIB) {
         return;
     }

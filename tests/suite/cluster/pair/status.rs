@@ -217,7 +217,6 @@ fn commands_report_on_both_nodes_and_see_each_item_once() {
 
 #[test]
 fn promote_is_refused_where_it_would_keep_nothing() {
-    larder_test_support::long_running!();
     let mut pair = Pair::start(&[]);
     let [primary, standby] = Role::BOTH.map(|role| pair.address(role).to_string());
     larder_ok(&primary, &["set", "session", "1"]);
@@ -241,7 +240,6 @@ fn promote_is_refused_where_it_would_keep_nothing() {
 
 #[test]
 fn promote_says_what_to_do_next() {
-    larder_test_support::long_running!();
     let directory = tempfile::tempdir().unwrap();
     let snapshot = format!("--snapshot={}/snapshot", path_text(directory.path()));
     let mut pair = Pair::prepare(&[]);

@@ -37,7 +37,6 @@ fn replicating_nodes_count_from_different_cas_values() {
 
 #[test]
 fn only_a_memory_file_keeps_the_cas_values_and_later_ones_are_higher() {
-    larder_test_support::long_running!();
     for persistence in ["--memory-file=FILES.memory", "--snapshot=FILES.snapshot"] {
         let mut cluster = Cluster::replicated(2, &[RULE, "-m8", persistence]);
         let before = next_cas(cluster[0].connect());

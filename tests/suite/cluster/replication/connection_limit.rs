@@ -34,7 +34,6 @@ fn link_ids(witness: &mut Client) -> Vec<String> {
 
 #[test]
 fn a_primary_recovers_from_a_full_standby() {
-    larder_test_support::long_running!();
     let authority = Authority::new();
     for is_secure in [false, true] {
         let mut pair = Pair::prepare(&[&format!("-c{LIMIT}")]);

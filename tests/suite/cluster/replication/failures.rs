@@ -13,7 +13,6 @@ use crate::support::{Cluster, Host};
 
 #[test]
 fn requests_that_have_waited_in_a_hanging_node_bring_no_old_values() {
-    larder_test_support::long_running!();
     let cluster = Cluster::replicated(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
@@ -42,7 +41,6 @@ fn requests_that_have_waited_in_a_hanging_node_bring_no_old_values() {
 
 #[test]
 fn batches_that_outlast_the_pause_after_a_hang_bring_no_old_values() {
-    larder_test_support::long_running!();
     let cluster = Cluster::replicated(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
@@ -75,7 +73,6 @@ fn batches_that_outlast_the_pause_after_a_hang_bring_no_old_values() {
 
 #[test]
 fn an_empty_host_recovers_the_items_of_the_node_that_it_replaces() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(3, &[RULE]);
     let sessions = Keys::sessions(0..3000);
     sessions.write(&cluster, "1");
@@ -94,7 +91,6 @@ fn an_empty_host_recovers_the_items_of_the_node_that_it_replaces() {
 
 #[test]
 fn adding_a_node_loses_no_item_and_replication_resumes() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(2, &["--copies=user:=pymemcache"]);
     let application = Application::new(HashingScheme::Pymemcache, cluster[0].address(), 3000);
     cluster.await_current();

@@ -7,7 +7,6 @@ use crate::support::random::SeededRandom;
 
 #[test]
 fn both_nodes_notice_that_the_standby_has_evicted_most_replicas() {
-    larder_test_support::long_running!();
     let mut pair = Pair::prepare(&[]);
     pair.start_node(Role::Standby, &["-m4"]);
     pair.start_node(Role::Primary, &["-m64"]);

@@ -150,7 +150,6 @@ fn a_server_without_replication_counts_as_the_peer_only_while_the_name_resolves_
 
 #[test]
 fn a_healthy_link_follows_the_name_and_the_replaced_node_refuses_its_clients() {
-    larder_test_support::long_running!();
     let pair = NamedPair::new();
     let [old, new] = [(); 2].map(|()| fresh_address());
     pair.resolve(0, Some(old));
@@ -175,7 +174,6 @@ fn a_healthy_link_follows_the_name_and_the_replaced_node_refuses_its_clients() {
 
 #[test]
 fn a_working_link_stays_although_the_name_leads_to_no_peer() {
-    larder_test_support::long_running!();
     let pair = NamedPair::new();
     let [real, other] = [(); 2].map(|()| fresh_address());
     pair.resolve(0, Some(real));
@@ -200,7 +198,6 @@ fn a_working_link_stays_although_the_name_leads_to_no_peer() {
 
 #[test]
 fn a_replaced_node_recovers_once_it_has_the_name_again_and_its_successor_is_gone() {
-    larder_test_support::long_running!();
     let pair = NamedPair::new();
     let [old, new] = [(); 2].map(|()| fresh_address());
     pair.resolve(0, Some(old));

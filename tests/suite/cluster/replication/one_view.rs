@@ -15,7 +15,6 @@ use crate::support::{Cluster, Server};
 
 #[test]
 fn restarts_that_follow_only_status_wait_lose_nothing() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(3, &[RULE]);
     cluster.fill("1");
     cluster.await_current();

@@ -64,7 +64,6 @@ fn archived_count(archive: &[u8]) -> usize {
 
 #[test]
 fn leave_keeps_the_sessions_of_a_failed_node() {
-    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &["-m8", "-eFILES.memory"]);
     fail(&mut cluster, 2);
     let failed = name(&cluster[2]);
@@ -98,7 +97,6 @@ fn the_last_node_keeps_the_sessions_of_a_failed_one() {
 
 #[test]
 fn replace_migrates_the_sessions_of_a_failed_node() {
-    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     fail(&mut cluster, 2);
     let first = name(&cluster[0]);
@@ -149,7 +147,6 @@ fn begin_removing_stopped_node(cluster: &Cluster) -> RunningChange {
 
 #[test]
 fn a_failed_node_that_returns_while_it_is_removed_is_closed_and_sets_no_counter_back() {
-    larder_test_support::long_running!();
     let mut cluster = start_with_stopped_node();
     write_on_failover_nodes(&cluster, "1000");
     let change = begin_removing_stopped_node(&cluster);
@@ -185,7 +182,6 @@ fn a_failed_node_that_returns_while_it_is_removed_is_closed_and_sets_no_counter_
 
 #[test]
 fn join_asks_for_the_hashing_scheme_before_it_pauses_replication() {
-    larder_test_support::long_running!();
     let cluster = Cluster::replicated(2, &[DALLI_RULE]);
     // Too few keys to show the scheme.
     dalli_keys(0, 10).write(&cluster, "1");
@@ -203,7 +199,6 @@ fn join_asks_for_the_hashing_scheme_before_it_pauses_replication() {
 
 #[test]
 fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
-    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     cluster.replace_host(2);
     let first = name(&cluster[0]);
@@ -223,7 +218,6 @@ fn join_of_a_replacement_host_loses_no_session_and_undoes_no_logout() {
 
 #[test]
 fn join_of_a_replacement_host_with_another_address_keeps_what_clients_did_there() {
-    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     cluster[2].stop(Signal::KILL);
     let mut new = Host::new(&["--advertise=ENTRY", STATE, "-t1", DALLI_RULE]);
@@ -250,7 +244,6 @@ fn use_before_join(cluster: &Cluster) {
 
 #[test]
 fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
-    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     let first = name(&cluster[0]);
     // On a busy machine, a node can take a peer for unreachable, and then lists its replicas.
@@ -275,7 +268,6 @@ fn keys_and_dump_show_each_session_once_with_and_without_a_failed_node() {
 
 #[test]
 fn a_dump_does_not_report_the_writes_of_a_failover_as_left_out() {
-    larder_test_support::long_running!();
     let mut cluster = start_filled(3, &[]);
     fail(&mut cluster, 2);
     cluster.resume_until_ready(2);
@@ -289,7 +281,6 @@ fn a_dump_does_not_report_the_writes_of_a_failover_as_left_out() {
 
 #[test]
 fn a_load_into_one_node_brings_back_no_session_of_another() {
-    larder_test_support::long_running!();
     let cluster = start_filled(3, &[]);
     let first = name(&cluster[0]);
     // The archive of a node also has other keys if it was made during a failover, or by release 0.5.0.

@@ -27,7 +27,6 @@ fn thread_names(pid: u32) -> String {
 
 #[test]
 fn a_rolling_restart_without_kept_memory_loses_no_session() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(3, &[RULE]);
     let sessions = Keys::sessions(0..6000);
     sessions.write(&cluster, "1");
@@ -37,7 +36,6 @@ fn a_rolling_restart_without_kept_memory_loses_no_session() {
 
 #[test]
 fn a_rolling_restart_of_nodes_with_several_arenas_loses_no_session() {
-    larder_test_support::long_running!();
     if !host_allows(128 * GIB) {
         return;
     }
@@ -131,7 +129,6 @@ fn nodes_that_stop_together_do_not_wait_for_each_other() {
 
 #[test]
 fn a_warm_restart_keeps_its_items_and_takes_what_has_changed_meanwhile() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(2, &[RULE, "-eFILES.memory"]);
     let keys = cluster.fill("1");
     cluster.await_current();

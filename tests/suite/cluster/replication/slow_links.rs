@@ -19,7 +19,6 @@ const SLOW_NETWORK: Network = Network {
 
 #[test]
 fn the_largest_value_crosses_a_slow_link() {
-    larder_test_support::long_running!();
     let cluster = Cluster::replicated_over(SLOW_NETWORK, 2, &[RULE, "-I2m"]);
     let key = &cluster.keys_of(0)[0];
     let large = "x".repeat(1 << 20);
@@ -30,7 +29,6 @@ fn the_largest_value_crosses_a_slow_link() {
 
 #[test]
 fn a_recovering_node_holds_requests_for_its_keys_and_answers_others_at_once() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated_over(SLOW_NETWORK, 2, &[RULE]);
     let keys = cluster.fill("1");
     // On a busy machine, the recovery can end before the requests arrive, or the peer can time out. Then try again.
@@ -66,7 +64,6 @@ fn a_recovering_node_holds_requests_for_its_keys_and_answers_others_at_once() {
 
 #[test]
 fn the_service_manager_waits_for_the_resync_and_for_the_handover() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated_over(SLOW_NETWORK, 2, &[RULE]);
     let supervisor = Supervisor::new();
     cluster[0].environment = vec![

@@ -43,7 +43,6 @@ fn fill_until_reported(cluster: &Cluster, value: &str, words: &str) -> Vec<Strin
 
 #[test]
 fn a_lost_node_and_one_without_copies_are_reported() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(2, &[RULE]);
     let keys = cluster.fill("1");
     cluster.await_current();
@@ -71,7 +70,6 @@ fn a_lost_node_and_one_without_copies_are_reported() {
 
 #[test]
 fn a_wrong_client_name_is_reported_and_deletes_nothing() {
-    larder_test_support::long_running!();
     let cluster = Cluster::replicated(3, &["--copies=s:=libmemcached"]);
     let (first, finding) = (
         &cluster[0],
@@ -91,7 +89,6 @@ fn a_wrong_client_name_is_reported_and_deletes_nothing() {
 
 #[test]
 fn warm_restarts_with_the_corrected_rule_keep_the_items_and_end_the_warning() {
-    larder_test_support::long_running!();
     for (rule, fix) in [
         (
             "--copies=s:=libmemcached",

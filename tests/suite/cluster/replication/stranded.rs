@@ -47,7 +47,6 @@ fn shorten_list(cluster: &Cluster, keys: &[String]) -> Vec<String> {
 
 #[test]
 fn a_node_that_restarts_with_another_rule_serves_no_value_from_before_its_failover() {
-    larder_test_support::long_running!();
     let longer = "--copies=s:1=gomemcache";
     for rules in [&["--copies=s=gomemcache"][..], &[RULE, longer]] {
         let mut cluster = Cluster::replicated(2, &["--snapshot=FILES.snapshot", RULE]);
@@ -65,7 +64,6 @@ fn a_node_that_restarts_with_another_rule_serves_no_value_from_before_its_failov
 
 #[test]
 fn a_node_that_was_down_during_a_list_change_serves_no_value_from_before_its_failover() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(3, &["-eFILES.memory", RULE]);
     let keys = cluster.fill("old");
     cluster.await_current();
@@ -80,7 +78,6 @@ fn a_node_that_was_down_during_a_list_change_serves_no_value_from_before_its_fai
 
 #[test]
 fn a_node_that_was_frozen_during_a_list_change_drops_the_keys_of_its_failover() {
-    larder_test_support::long_running!();
     let cluster = Cluster::replicated(3, &[RULE]);
     let keys = cluster.fill("old");
     cluster.await_current();
@@ -95,7 +92,6 @@ fn a_node_that_was_frozen_during_a_list_change_drops_the_keys_of_its_failover() 
 
 #[test]
 fn a_flush_under_a_removed_rule_spares_the_keys_of_a_longer_one() {
-    larder_test_support::long_running!();
     let longer = "--copies=s:1=gomemcache";
     for persistence in [&["--snapshot=FILES.snapshot"][..], &[]] {
         let mut cluster = Cluster::replicated(2, &[persistence, &[longer, RULE]].concat());
@@ -119,7 +115,6 @@ fn a_flush_under_a_removed_rule_spares_the_keys_of_a_longer_one() {
 
 #[test]
 fn a_failover_node_that_restarts_from_its_snapshot_undoes_no_change() {
-    larder_test_support::long_running!();
     let mut cluster = Cluster::replicated(2, &["--snapshot=FILES.snapshot", RULE]);
     let keys = cluster.fill("old");
     cluster.await_current();

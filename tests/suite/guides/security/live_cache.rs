@@ -347,42 +347,36 @@ impl Cache {
 
 #[test]
 fn a_node_gets_passwords() {
-    larder_test_support::long_running!();
     needs!("openssl");
     Cache::start(1, &[PERSISTENCE]).add_passwords();
 }
 
 #[test]
 fn a_pair_gets_passwords_and_needs_no_persistence() {
-    larder_test_support::long_running!();
     needs!("openssl");
     Cache::start(2, &[PAIR]).add_passwords();
 }
 
 #[test]
 fn a_replicated_cluster_gets_passwords() {
-    larder_test_support::long_running!();
     needs!("openssl");
     Cache::start(2, &[NODE_LIST, RULE, PERSISTENCE]).add_passwords();
 }
 
 #[test]
 fn a_node_gets_tls_without_a_restart_or_a_lost_session() {
-    larder_test_support::long_running!();
     needs!("openssl", "Python clients", "Ruby client");
     Cache::start(1, &[]).add_tls();
 }
 
 #[test]
 fn a_pair_gets_tls_without_a_restart_or_a_lost_session() {
-    larder_test_support::long_running!();
     needs!("openssl", "Python clients", "Ruby client");
     Cache::start(2, &[PAIR]).add_tls();
 }
 
 #[test]
 fn a_replicated_cluster_gets_tls_without_a_restart_or_a_lost_session() {
-    larder_test_support::long_running!();
     needs!("openssl", "Python clients", "Ruby client");
     Cache::start(2, &[NODE_LIST, RULE]).add_tls();
 }

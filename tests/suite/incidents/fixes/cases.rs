@@ -11,7 +11,6 @@ macro_rules! cases {
     ($($name:ident: $options:literal, $prepare:expr, $load:expr; $fix:literal => $action:expr;)*) => {$(
         #[test]
         fn $name() {
-            larder_test_support::long_running!();
             follow(&Case { options: $options, prepare: $prepare, load: $load, fix: $fix, action: $action });
         }
     )*};

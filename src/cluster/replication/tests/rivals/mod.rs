@@ -107,7 +107,6 @@ fn run_history(seed: u64) -> Result<(), &'static str> {
 
 #[test]
 fn histories_of_two_processes_with_one_name_have_no_stale_value_and_no_endless_fencing() {
-    larder_test_support::long_running!();
     for seed in seeds(40) {
         assert_eq!(run_history(seed), Ok(()), "LARDER_SEED={seed}");
     }
@@ -212,7 +211,6 @@ fn run_history_with_writes_on_rivals(seed: u64) -> Result<(), &'static str> {
 
 #[test]
 fn histories_with_writes_on_the_rivals_have_no_stale_value_and_leave_no_node_out() {
-    larder_test_support::long_running!();
     for seed in seeds(40) {
         let result = run_history_with_writes_on_rivals(seed);
         assert_eq!(result, Ok(()), "LARDER_SEED={seed}");
