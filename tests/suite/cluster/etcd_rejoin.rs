@@ -1,11 +1,15 @@
 //! A node that was removed from the list in etcd flushes its items before it rejoins, and no other node does.
 
+use std::net::Ipv4Addr;
+
 use rustix::process::Signal;
 
 use super::etcd::on_etcd;
 use crate::support::cli::larder_ok;
 use crate::support::host::STATE;
-use crate::support::process::wait_until;
+use crate::support::process::{test_timeout, wait_until};
+use crate::support::proxy::Proxy;
+use crate::support::server::free_port;
 use crate::support::third_party::needs;
 use crate::support::{Cluster, Etcd, fresh_address};
 
@@ -72,6 +76,29 @@ fn a_node_that_was_removed_while_frozen_flushes_only_itself() {
     ));
     assert_eq!(hit_count(&cluster, 0, "new:"), KEY_COUNT);
     assert_eq!(hit_count(&cluster, 0, "s:new:"), KEY_COUNT);
+}
+
+#[test]
+fn a_node_rejoins_if_its_lease_expires_between_a_renewal_and_a_read() {
+    needs!("etcd");
+    let etcd = Etcd::start(Ipv4Addr::LOCALHOST, 1);
+    let port = free_port();
+    let (_proxy, held_reads) = Proxy::holding(port, etcd.client_port(), "/v3/kv/range");
+    let direct = etcd.flags();
+    let mut cluster = on_etcd(etcd, 2);
+    cluster[0].start_unready(&[]);
+    cluster[1].remove_flag(&direct[0]);
+    cluster[1].start_unready(&[&format!("--cluster-etcd=http://127.0.0.1:{port}")]);
+    cluster.await_list(&[0, 1]);
+    store(&cluster, 1, "old:");
+
+    let read = held_reads.recv_timeout(test_timeout()).expect("a read");
+    cluster.etcd().revoke_leases();
+    publish(&cluster, &[0]);
+    drop(read);
+    cluster[1].await_log("rejoining");
+    cluster.await_list(&[0, 1]);
+    assert_eq!(hit_count(&cluster, 1, "old:"), 0);
 }
 
 #[test]

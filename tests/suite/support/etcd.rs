@@ -209,8 +209,22 @@ impl Etcd {
         path.to_string_lossy().into_owned()
     }
 
+    /// The port of the first member.
+    pub(crate) fn client_port(&self) -> u16 {
+        self.members[0].client_port
+    }
+
+    /// Has the effect of an expiry, without the wait.
     #[track_caller]
-    pub(crate) fn control(&self, words: &[&str]) {
+    pub(crate) fn revoke_leases(&self) {
+        for lease in self.control(&["lease", "list"]).lines().skip(1) {
+            self.control(&["lease", "revoke", lease]);
+        }
+    }
+
+    /// Runs etcdctl, and returns its output.
+    #[track_caller]
+    pub(crate) fn control(&self, words: &[&str]) -> String {
         let mut command = Command::new(in_path("etcdctl"));
         command.env("ETCDCTL_API", "3");
         command.env("ETCDCTL_ENDPOINTS", self.url(&self.members[0]));
@@ -223,6 +237,7 @@ impl Etcd {
         let output = command.args(words).output().expect("etcdctl to start");
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{words:?}: {errors}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
