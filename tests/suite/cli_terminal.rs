@@ -7,7 +7,7 @@ use crate::support::cli::{larder, larder_fails, larder_ok, shell_command};
 use crate::support::server::larderd;
 use crate::support::terminal::{CTRL_C, Terminal};
 use crate::support::third_party::needs;
-use crate::support::{Server, path_text};
+use crate::support::{Server, path_text, text_file};
 
 /// The output of a command on a terminal with this many columns.
 fn on_terminal(server: &str, width: usize, words: &str) -> String {
@@ -147,31 +147,36 @@ fn bench_does_not_ask_about_its_own_items_if_it_can_list_them() {
     }
 }
 
-/// Presses keys at the prompt of `--hash-password`, once it hides them. Returns the output, which ends with the exit
-/// code and the modes of the terminal.
+/// Types a line before the prompt of `--hash-password` appears, and these keys right after it. Returns the output, which
+/// ends with the exit code and the modes of the terminal.
 fn at_password_prompt(keys: &[u8]) -> String {
-    let await_hiding =
-        "until stty -a < /dev/tty | grep -q ' -echo '; do sleep 0.01; done; echo HIDDEN";
-    let line = format!(
-        r#"({await_hiding}) & "$DAEMON" --hash-password app; echo "code $?"; stty -a; echo END"#
-    );
-    let mut terminal = Terminal::run(&line, &[("DAEMON", path_text(&larderd()))]);
-    terminal.expect("HIDDEN");
+    let line = r#"read -r go; "$DAEMON" --hash-password app; echo "code $?"; stty -a; echo END"#;
+    let mut terminal = Terminal::run(line, &[("DAEMON", path_text(&larderd()))]);
+    terminal.press("go\nstray\n");
+    terminal.expect("Password: ");
     terminal.press(keys);
     terminal.expect("END")
 }
 
 #[test]
-fn the_password_prompt_hides_the_input_and_restores_the_terminal() {
+fn the_password_prompt_takes_only_what_follows_it_and_hides_it() {
     needs!("script");
-    for (keys, wanted) in [
-        ("gr\u{fc}n\n".as_bytes(), "app:$argon2id$"),
-        (CTRL_C.as_bytes(), "code 130"),
-        (b"gr\xfcn\n", "the prompt accepts only UTF-8"),
-    ] {
-        let output = at_password_prompt(keys);
-        assert!(output.contains(wanted), "{output}");
-        assert!(output.contains(" echo "), "{output}");
-        assert!(!output.contains("gr\u{fc}n"), "{output}");
+    let output = at_password_prompt(b"sec\tr\xe9t\n");
+    assert!(!output.contains("sec\t"), "{output}");
+    assert!(output.contains(" echo "), "{output}");
+    let entry = output.lines().find(|line| line.starts_with("app:"));
+    let users = text_file(entry.expect("an entry"));
+    let server = Server::start(&["-Y", path_text(users.path())]);
+    let login = b"set login 0 0 11\r\napp sec\tr\xe9t\r\n";
+    server.connect().ask(login, "STORED\r\n");
+}
+
+#[test]
+fn an_interrupt_at_the_password_prompt_restores_the_terminal() {
+    needs!("script");
+    let output = at_password_prompt(format!("sec{CTRL_C}").as_bytes());
+    for wanted in ["code 130", " echo ", "intr = ^C;", "eol = <undef>;"] {
+        assert!(output.contains(wanted), "{wanted}: {output}");
     }
+    assert!(!output.contains("app:"), "{output}");
 }
