@@ -21,7 +21,11 @@ threads=$(($(nproc) * 5 / 2))
 threads_max=$((files / 256 + 1))
 export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$((threads < threads_max ? threads : threads_max))}"
 
-[ "$tier" = quick ] || export LARDER_TEST_TIER=all
+case $tier in
+    quick) ;;
+    all) export LARDER_TEST_TIER=all ;;
+    *) echo "unknown tier $tier; use quick or all" >&2 && exit 2 ;;
+esac
 listed=
 if [ "$tier" = quick ] && [ $# = 0 ]; then
     listed=$(grep '^[a-z]' tests/quick-tests.txt)
@@ -29,7 +33,7 @@ if [ "$tier" = quick ] && [ $# = 0 ]; then
     set -- --test suite -- --exact $listed
 fi
 case " $* " in
-    *' --lib '* | *' --test '*) ;;
+    *' --lib '* | *' --test'[s\ =]* | *' --bin'[s\ =]*) ;;
     # Without a target, Cargo would also build the examples, and start rustdoc.
     *) set -- --tests "$@" ;;
 esac
