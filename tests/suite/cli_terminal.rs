@@ -175,7 +175,7 @@ fn the_password_prompt_takes_only_what_follows_it_and_hides_it() {
 fn an_interrupt_at_the_password_prompt_restores_the_terminal() {
     needs!("script");
     let output = at_password_prompt(format!("sec{CTRL_C}").as_bytes());
-    for wanted in ["code 130", " echo ", "intr = ^C;", "eol = <undef>;"] {
+    for wanted in ["code 130", " echo ", "intr = ^C;"] {
         assert!(output.contains(wanted), "{wanted}: {output}");
     }
     assert!(!output.contains("app:"), "{output}");

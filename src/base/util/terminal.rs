@@ -5,10 +5,14 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 
-use nix::sys::signal::SigSet;
-use rustix::process::{Signal, kill_current_process_group};
-use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
+use nix::libc::O_NONBLOCK;
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use zeroize::Zeroizing;
 
 /// Longest input line, in bytes. It is larger than the longest password.
@@ -23,45 +27,67 @@ pub fn unblock_signals() {
 
 /// Prompts for a password on the controlling terminal, even if standard input is redirected.
 pub fn ask_password(prompt: &str) -> io::Result<Zeroizing<Vec<u8>>> {
+    // These signals stay pending until the terminal has its echo again.
+    let signals = SigSet::from_iter([Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM]);
+    let pending = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC)?;
+    let mask = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+    let password = ask_without_echo(prompt, &pending);
+    mask.thread_set_mask()?;
+    password
+}
+
+fn ask_without_echo(prompt: &str, pending: &SignalFd) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut terminal = File::options().read(true).write(true).open("/dev/tty")?;
     let shown = tcgetattr(&terminal)?;
     let mut hidden = shown.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
-    // Ctrl-C only ends the line for now, because its signal would end the process while the terminal has no echo.
-    let interrupt = shown.special_codes[SpecialCodeIndex::VINTR];
-    hidden.special_codes[SpecialCodeIndex::VEOL] = interrupt;
-    hidden.special_codes[SpecialCodeIndex::VINTR] = nix::libc::_POSIX_VDISABLE;
     // Disable echo before showing the prompt, because this call discards pending input.
     tcsetattr(&terminal, OptionalActions::Flush, &hidden)?;
     let password = terminal
         .write_all(prompt.as_bytes())
-        .and_then(|()| read_line_unless(&terminal, Some(interrupt)));
+        .and_then(|()| read_typed_line(pending));
     let restored = tcsetattr(&terminal, OptionalActions::Flush, &shown);
     drop(writeln!(terminal));
     restored?;
-    if password
-        .as_ref()
-        .is_err_and(|error| error.kind() == io::ErrorKind::Interrupted)
-    {
-        kill_current_process_group(Signal::INT)?;
-    }
     password
 }
 
-/// Reads one line and strips its terminator. It uses no buffer, which would keep a copy of a password.
-pub fn read_line(input: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
-    read_line_unless(input, None)
+/// Reads a line from the controlling terminal, unless a signal arrives first.
+fn read_typed_line(pending: &SignalFd) -> io::Result<Zeroizing<Vec<u8>>> {
+    // Another prompt of the same pipeline may take the line that the poll has reported.
+    let mut options = File::options();
+    let mut terminal = options
+        .read(true)
+        .custom_flags(O_NONBLOCK)
+        .open("/dev/tty")?;
+    let mut typed = Zeroizing::new([0; LINE_SIZE_MAX]);
+    let mut size = 0;
+    while size < LINE_SIZE_MAX && !typed[..size].contains(&b'\n') {
+        let mut events = [
+            PollFd::new(pending, PollFlags::IN),
+            PollFd::new(&terminal, PollFlags::IN),
+        ];
+        retry_on_intr(|| poll(&mut events, None))?;
+        if !events[0].revents().is_empty() {
+            return Err(io::ErrorKind::Interrupted.into());
+        }
+        match terminal.read(&mut typed[size..]) {
+            Ok(0) => break,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            count => size += count?,
+        }
+    }
+    read_line(&typed[..size])
 }
 
-/// Like [`read_line`], but fails with [`io::ErrorKind::Interrupted`] at the byte `interrupt`.
+/// Reads one line and strips its terminator. It uses no buffer, which would keep a copy of a password.
 #[expect(clippy::unbuffered_bytes, reason = "a line is short")]
-fn read_line_unless(input: impl Read, interrupt: Option<u8>) -> io::Result<Zeroizing<Vec<u8>>> {
+pub fn read_line(input: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
     // Allocate the full size up front: reallocation would leave copies of the password in freed memory.
     let mut line = Zeroizing::new(Vec::with_capacity(LINE_SIZE_MAX));
     for byte in input.bytes().take(LINE_SIZE_MAX) {
         match byte? {
             b'\n' => break,
-            byte if Some(byte) == interrupt => return Err(io::ErrorKind::Interrupted.into()),
             byte => line.push(byte),
         }
     }
