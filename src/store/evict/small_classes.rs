@@ -5,6 +5,8 @@
 //! uncompressed size is small. It keeps its idle time, so sweeps and the last resort still evict it, and the retention
 //! rule comes first.
 
+use arrayvec::ArrayVec;
+
 use crate::item::ItemHeader;
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
@@ -13,7 +15,7 @@ use crate::shard::{Evict, Shard};
 /// memcached keeps this many bytes of each slab class, however small the cache.
 pub(super) const SMALL_CLASS_SIZE: u64 = 2 << 20;
 
-/// A class is spared only if it also has at most the memory limit divided by this.
+/// The spared classes together have at most the memory limit divided by this. The smallest ones come first.
 const SPARED_SHARE: u64 = 32;
 
 /// Larger items are seldom sessions, and mostly have small classes.
@@ -62,18 +64,28 @@ impl Shard {
         if self.policy.keeps_permanent_items() || common.flash.get().is_some() {
             return small;
         }
-        let size_max = SMALL_CLASS_SIZE.min(common.memory_limit() / SPARED_SHARE);
         let census = self.compression.census();
         let classes = self.items.classes();
+        let mut candidates = ArrayVec::<_, { u64::BITS as usize }>::new();
         for class in 1..=classes.class_of(SPARED_ITEM_SIZE_MAX) {
             let ids = classes.chunk_classes_of(class);
             let stored: u64 = ids.map(|id| self.stats[id].mem_requested).sum();
             let size =
                 stored + census.owned(class).logical_bytes - census.hosted(class).logical_bytes;
-            if (1..=size_max).contains(&(size * u64::from(common.shard_count))) {
-                small.classes |= 1 << class;
-                small.hosts |= census.hosts(class);
+            let size = size * u64::from(common.shard_count);
+            if (1..=SMALL_CLASS_SIZE).contains(&size) {
+                candidates.push((size, class));
             }
+        }
+        candidates.sort_unstable();
+        let mut spared_size = 0;
+        for (size, class) in candidates {
+            spared_size += size;
+            if spared_size > common.memory_limit() / SPARED_SHARE {
+                break;
+            }
+            small.classes |= 1 << class;
+            small.hosts |= census.hosts(class);
         }
         small
     }
@@ -89,6 +101,26 @@ mod tests {
     fn idle_sessions_outlast_compressed_pages_and_keep_their_idle_time() {
         check_idle_sessions(LruPolicy::Segmented);
         check_idle_sessions(LruPolicy::S3Fifo);
+    }
+
+    #[test]
+    fn small_classes_share_one_budget_and_the_smallest_come_first() {
+        let store = store(&testing::config(16));
+        let add = |size: usize, total_size: usize| {
+            for number in 0..total_size / size {
+                let key = format!("{size}:{number}");
+                set(&store, key.as_bytes(), &noise(size), later(0));
+            }
+            1_u64 << store.class_of(8, u32::try_from(size).unwrap(), 0)
+        };
+        let spared = || store.lock(0, later(0)).find_small_classes().classes;
+        // The budget is 512 KiB, and each class fits into it alone.
+        let large = add(400, 300 << 10);
+        assert_eq!(spared(), large);
+        let small = add(2000, 60 << 10);
+        assert_eq!(spared(), large | small);
+        let medium = add(5000, 200 << 10);
+        assert_eq!(spared(), small | medium);
     }
 
     fn check_idle_sessions(policy: LruPolicy) {
