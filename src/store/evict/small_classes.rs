@@ -123,6 +123,39 @@ mod tests {
         assert_eq!(spared(), small | medium);
     }
 
+    #[test]
+    fn a_class_of_spared_items_is_not_evacuated_again_at_every_set() {
+        let store = store(&testing::config(16));
+        let key = |name: &str, number: usize| format!("{name}:{number}").into_bytes();
+        for user in 0..2000 {
+            set(
+                &store,
+                &key("session", user),
+                &noise(60 + user % 150),
+                later(0),
+            );
+        }
+        let large = noise(9000);
+        let mut moved_before = 0;
+        for second in 1..=200 {
+            let now = later(second);
+            for number in 0..100 {
+                let number = second as usize * 100 + number;
+                set(&store, &key("large", number), &large, now);
+                if number.is_multiple_of(20) {
+                    set(&store, &key("page", number % 2000), &page(number), now);
+                }
+            }
+            run_maintenance(&store, now);
+            if second == 100 {
+                moved_before = store.totals().general.reassign_rescues;
+            }
+        }
+        let moved = store.totals().general.reassign_rescues - moved_before;
+        assert!(moved < 10_000, "{moved} items moved for 10,000 sets");
+        store.check();
+    }
+
     fn check_idle_sessions(policy: LruPolicy) {
         let mut config = testing::config(16);
         config.lru.policy = policy;

@@ -83,7 +83,7 @@ impl Ranking {
         best.map(|(_, id)| id)
     }
 
-    /// Passes over a donor whose pages are busy, until the next reset.
+    /// Passes over a donor whose pages are busy or cannot be emptied, until the next reset.
     pub(in crate::evict) fn skip(&mut self, donor: ChunkClassId) {
         self.bounds[donor] = f64::NEG_INFINITY;
     }
