@@ -16,15 +16,18 @@ pub(super) enum Condition {
     LoggingIn,
     /// Has not been given its final worker yet.
     Provisional,
+    /// Its socket has a low-water mark.
+    Marked,
 }
 
 impl Condition {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Partial,
         Self::Waiting,
         Self::Blocked,
         Self::LoggingIn,
         Self::Provisional,
+        Self::Marked,
     ];
 
     #[inline(always)]
@@ -35,6 +38,7 @@ impl Condition {
             Self::Blocked => connection.is_blocked(),
             Self::LoggingIn => connection.is_logging_in(),
             Self::Provisional => connection.is_provisional(),
+            Self::Marked => connection.inbound.has_mark(),
         }
     }
 }

@@ -8,12 +8,18 @@
 //!
 //! The *leftover* is what the session has not consumed of the last read. The *queue* extends the socket's buffer, and
 //! is empty unless the connection has read ahead while it was blocked.
+//!
+//! A large value arrives over a network in many packets. The socket's low-water *mark* keeps each of them from waking
+//! the worker.
+//!
+//! **Invariant:** while a connection waits for input, its mark is at most what the client has yet to send.
 
 use std::io::{self, IoSliceMut};
 
 use super::byte_queue::{ByteQueue, STEP_SIZE};
 use crate::limits::{LINE_SIZE_MAX, SCRATCH_SIZE};
 use crate::net::socket::Received;
+use crate::net::socket_buffers::try_set_low_water_mark;
 use crate::net::stream::Stream;
 use crate::server::worker::thread_context::UnreadInput;
 use crate::session::{Context, Session};
@@ -25,6 +31,9 @@ const SHORT_READ_COUNT: u8 = 8;
 
 /// A short read costs two more system calls, so it must save copying at least this many bytes.
 const SHORT_READ_SAVING_MIN: usize = 32 << 10;
+
+/// A mark costs two system calls, so at least this many bytes must be missing.
+const MARK_SIZE_MIN: usize = 16 << 10;
 
 #[derive(Default)]
 pub(crate) struct Inbound {
@@ -42,6 +51,8 @@ pub(crate) struct Inbound {
     /// large value. A short read leaves most of the next large value in the socket, from where it can be received
     /// directly into the store.
     short_reads: u8,
+    /// The mark in KiB, or zero if there is none.
+    mark_kib: u8,
 }
 
 /// What the poll has reported, and what follows from that.
@@ -142,6 +153,30 @@ impl Inbound {
 
     pub(crate) fn extend_leftover(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
+    }
+}
+
+/// The mark.
+impl Inbound {
+    pub(crate) const fn has_mark(&self) -> bool {
+        self.mark_kib != 0
+    }
+
+    /// `missing_size` is the number of bytes without which the connection has nothing to do.
+    pub(super) fn set_mark(&mut self, stream: &Stream, missing_size: usize) {
+        // Input that is held elsewhere is a part of those bytes.
+        let kib = if missing_size >= MARK_SIZE_MIN && self.is_empty() {
+            u8::try_from(missing_size >> 10).unwrap_or(u8::MAX)
+        } else {
+            0
+        };
+        let reads_on = self.is_readable && kib != 0;
+        if kib != self.mark_kib
+            && !reads_on
+            && try_set_low_water_mark(stream, usize::from(kib) << 10)
+        {
+            self.mark_kib = kib;
+        }
     }
 }
 
