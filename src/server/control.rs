@@ -116,13 +116,23 @@ impl RunningServer {
 
     /// Closes a connection, removes it from the connection table and updates the connection counts.
     pub(super) fn release(&self, stream: Stream, info: &ConnectionInfo) {
+        self.unlist(info);
+        self.close_socket(stream, info.accepted.above_limit);
+    }
+
+    /// The first half of [`Self::release`].
+    pub(super) fn unlist(&self, info: &ConnectionInfo) {
         self.connection_table.remove(info.descriptor);
         if info.accepted.assignment.is_final() {
             self.workers[info.worker()].load_down();
         }
+    }
+
+    /// The second half of [`Self::release`].
+    pub(super) fn close_socket(&self, stream: Stream, is_above_limit: bool) {
         // The descriptor must be free before the acceptor is woken to use it.
         drop(stream);
-        self.connection_limit.release(info.accepted.above_limit);
+        self.connection_limit.release(is_above_limit);
     }
 
     /// Asks the thread that serves a connection to close it.

@@ -131,6 +131,12 @@ pub(super) const ROWS: &[Setting] = &[
         ..toggle!(maxconns_fast)
     },
     Setting {
+        name: "zero-copy",
+        help: "Let the network card read replies of at least 64 KiB directly from the cache, which saves CPU time. \
+               Does not apply to TLS, compressed values, clients on this host, a memory file or `--keep-memory`.",
+        ..toggle!(zero_copy)
+    },
+    Setting {
         name: "listen-backlog",
         short: Some('b'),
         help: "Maximum number of connections in the kernel's accept queue.",

@@ -94,6 +94,12 @@ pub(super) const COMMANDS: &[Setting] = &[
         ..switch!(debug_commands)
     },
     Setting {
+        name: "debug-zero-copy",
+        kind: SettingKind::Environment("LARDER_DEBUG_ZERO_COPY"),
+        help: "Use `--zero-copy` even where the kernel reports that it copies. For tests only.",
+        ..switch!(debug_zero_copy)
+    },
+    Setting {
         name: "auth-file",
         short: Some('Y'),
         help: "Require authentication. FILE is the users file, with one NAME:PASSWORD per line. A password can be a \

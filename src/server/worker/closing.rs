@@ -107,8 +107,19 @@ impl Worker {
         }
         connection.session.close(&context);
         let unread = connection.inbound.unread_in_socket();
-        let Connection { stream, info, .. } = connection;
-        self.thread.close(&context, stream, &info, reason, unread);
+        connection.collect_reports(&mut self.zero_copy, &context);
+        let Connection {
+            stream,
+            info,
+            flights,
+            ..
+        } = connection;
+        if let Some(flights) = flights.filter(|flights| !flights.is_empty()) {
+            self.thread.report_closed(&context, &stream, &info, reason);
+            self.begin_draining(stream, flights, &info);
+        } else {
+            self.thread.close(&context, stream, &info, reason, unread);
+        }
         if was_deferred {
             self.thread.server.connection_limit.end_deferred_close();
         }

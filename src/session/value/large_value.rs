@@ -31,7 +31,7 @@ impl Session {
     }
 
     /// Bytes of the requested values that are not sent yet.
-    pub(in crate::session) fn unsent_value_size(&self) -> usize {
+    pub(crate) fn unsent_value_size(&self) -> usize {
         match &self.state {
             SessionState::Sending(reply) => reply.unsent_value_size(),
             _ => 0,

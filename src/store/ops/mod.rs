@@ -22,6 +22,7 @@ mod backdate;
 mod chain_rewrite;
 mod delete;
 pub(super) mod get;
+pub(super) mod holds;
 #[cfg(test)]
 mod lending_tests;
 mod loans;

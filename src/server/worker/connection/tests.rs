@@ -22,7 +22,7 @@ use crate::server::worker::connection_table::{
 use crate::session::testing::TestServer;
 use crate::session::{Dialect, Next, SpareMemory};
 
-fn accept(server: &TestServer, socket: OwnedFd) -> Connection {
+pub(in crate::server::worker) fn accept(server: &TestServer, socket: OwnedFd) -> Connection {
     let options = SockRef::from(&socket);
     options.set_nonblocking(true).unwrap();
     let peer = options.peer_addr().unwrap().as_socket();
@@ -45,6 +45,11 @@ fn accept(server: &TestServer, socket: OwnedFd) -> Connection {
     Connection::new(Stream::plain(socket), session, info, now_s)
 }
 
+fn send_value(connection: &mut Connection, output: &mut Vec<u8>, context: &Context<'_>) -> Sent {
+    let mut policy = ZeroCopyPolicy::new(context.shared.settings.at_startup());
+    connection.send_value(output, &mut policy, context)
+}
+
 /// A connection whose client has requested a large value, and does not read it.
 fn blocked(server: &TestServer) -> (Connection, UnixStream) {
     let value = "v".repeat(1_000_000);
@@ -60,7 +65,10 @@ fn blocked(server: &TestServer) -> (Connection, UnixStream) {
         .session
         .drive(&context, None, b"get big\r\n", &mut output);
     assert_eq!(driven.next, Next::SendValue);
-    assert_eq!(connection.send_value(&mut output, &context), Sent::Part);
+    assert_eq!(
+        send_value(&mut connection, &mut output, &context),
+        Sent::Part
+    );
     connection.registration.was_blocked = true;
     (connection, client)
 }
@@ -74,7 +82,10 @@ fn a_client_that_sends_requests_but_reads_no_large_value_exceeds_its_time() {
     assert_eq!(connection.timeout(context.now.uptime_s, 0), None);
     // The worker tries again every second while the client is sending.
     assert_eq!(connection.flush(&context), Sent::All);
-    assert_eq!(connection.send_value(&mut Vec::new(), &context), Sent::Part);
+    assert_eq!(
+        send_value(&mut connection, &mut Vec::new(), &context),
+        Sent::Part
+    );
     server.advance(1);
     let now_s = server.context().now.uptime_s;
     assert_eq!(connection.timeout(now_s, 0), Some(TimeoutKind::Output));
@@ -130,7 +141,7 @@ fn a_blocked_connection_reads_ahead_then_runs_ahead_and_sends_when_it_can() {
     let steps = [(); 2].map(|()| send_more(&server, &mut connection, &mut client));
     assert_eq!(steps, [Step::ReadAhead; 2]);
     assert_eq!(connection.next_step(&context), Step::Execute);
-    connection.send_value(&mut Vec::new(), &context);
+    send_value(&mut connection, &mut Vec::new(), &context);
     assert_eq!(connection.next_step(&context), Step::Sleep);
 
     assert!(client.read(&mut vec![0; 1 << 20]).unwrap() > 0);

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 pub(crate) use application::{Application, Reader};
 pub(crate) use failover::start_all;
+pub(crate) use network::{Host as NetworkHost, Network};
 pub(crate) use nodes::{Outage, Pair, Role};
 
 /// The standby decides what to do with its replicas ten seconds after it has lost contact, which it notices within

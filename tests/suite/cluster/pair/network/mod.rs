@@ -60,7 +60,7 @@ impl Host {
         Self::ThirdApplication,
     ];
 
-    pub(super) const fn address(self) -> Ipv4Addr {
+    pub(crate) const fn address(self) -> Ipv4Addr {
         match self {
             Self::Primary => Ipv4Addr::new(10, 79, 0, 1),
             Self::Standby => Ipv4Addr::new(10, 79, 0, 2),
@@ -111,7 +111,7 @@ impl Network {
     /// Creates the hosts, and moves this thread to the application's host until the network is dropped. Threads and
     /// processes that it starts run there too. Fails if this process may not create namespaces.
     #[track_caller]
-    pub(super) fn enter() -> Result<Self, String> {
+    pub(crate) fn enter() -> Result<Self, String> {
         let hosts = Host::ALL.iter().map(|_| Namespace::create());
         let hosts = hosts.collect::<Result<Vec<_>, _>>()?;
         let switch = Switch::start(Namespace::create()?, &hosts)?;
