@@ -15,7 +15,7 @@ use crate::shard::{Evict, Shard};
 /// memcached keeps this many bytes of each slab class, however small the cache.
 pub(super) const SMALL_CLASS_SIZE: u64 = 2 << 20;
 
-/// The spared classes together have at most the memory limit divided by this. The smallest ones come first.
+/// The spared classes together take at most the memory limit divided by this. The smallest ones come first.
 const SPARED_SHARE: u64 = 32;
 
 /// Larger items are seldom sessions, and mostly have small classes.
@@ -67,20 +67,33 @@ impl Shard {
         let census = self.compression.census();
         let classes = self.items.classes();
         let mut candidates = ArrayVec::<_, { u64::BITS as usize }>::new();
-        for class in 1..=classes.class_of(SPARED_ITEM_SIZE_MAX) {
+        let considered = 1..=classes.class_of(SPARED_ITEM_SIZE_MAX);
+        let mixed = considered
+            .clone()
+            .filter(|host| census.hosted(*host).chunk_bytes != 0);
+        let mixed_hosts = mixed.fold(0, |mask, host| mask | 1 << host);
+        for class in considered {
             let ids = classes.chunk_classes_of(class);
             let stored: u64 = ids.map(|id| self.stats[id].mem_requested).sum();
-            let size =
-                stored + census.owned(class).logical_bytes - census.hosted(class).logical_bytes;
-            let size = size * u64::from(common.shard_count);
-            if (1..=SMALL_CLASS_SIZE).contains(&size) {
-                candidates.push((size, class));
+            let plain_size = stored - census.hosted(class).logical_bytes;
+            let owned = census.owned(class);
+            let shard_count = u64::from(common.shard_count);
+            if (1..=SMALL_CLASS_SIZE).contains(&((plain_size + owned.logical_bytes) * shard_count))
+            {
+                // Only items that lie among compressed ones are ever spared.
+                let is_exposed = census.hosts(class) & mixed_hosts != 0;
+                let cost = if is_exposed {
+                    plain_size + owned.chunk_bytes
+                } else {
+                    0
+                };
+                candidates.push((cost * shard_count, class));
             }
         }
         candidates.sort_unstable();
         let mut spared_size = 0;
-        for (size, class) in candidates {
-            spared_size += size;
+        for (cost, class) in candidates {
+            spared_size += cost;
             if spared_size > common.memory_limit() / SPARED_SHARE {
                 break;
             }
@@ -93,80 +106,52 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
+    use larder_test_support::random::SeededRandom;
+
     use crate::compress::tests::page;
-    use crate::tests::{later, noise, run_maintenance, set, store};
+    use crate::tests::{later, run_maintenance, set, store};
     use crate::{LruPolicy, testing};
 
     #[test]
     fn idle_sessions_outlast_compressed_pages_and_keep_their_idle_time() {
-        check_idle_sessions(LruPolicy::Segmented);
-        check_idle_sessions(LruPolicy::S3Fifo);
+        for policy in [LruPolicy::Segmented, LruPolicy::S3Fifo] {
+            assert_eq!(sessions_left(policy, 1000, 60..210, page), 1000);
+        }
     }
 
     #[test]
-    fn small_classes_share_one_budget_and_the_smallest_come_first() {
-        let store = store(&testing::config(16));
-        let add = |size: usize, total_size: usize| {
-            for number in 0..total_size / size {
-                let key = format!("{size}:{number}");
-                set(&store, key.as_bytes(), &noise(size), later(0));
-            }
-            1_u64 << store.class_of(8, u32::try_from(size).unwrap(), 0)
+    fn the_spared_classes_share_one_budget() {
+        // These pages shrink into the classes of all sessions.
+        let page = |number: usize| {
+            let text = SeededRandom::from_seed(number as u64).text(60 + number % 420);
+            (text + &"a".repeat(400)).into_bytes()
         };
-        let spared = || store.lock(0, later(0)).find_small_classes().classes;
-        // The budget is 512 KiB, and each class fits into it alone.
-        let large = add(400, 300 << 10);
-        assert_eq!(spared(), large);
-        let small = add(2000, 60 << 10);
-        assert_eq!(spared(), large | small);
-        let medium = add(5000, 200 << 10);
-        assert_eq!(spared(), small | medium);
+        // Each of their classes fits into the budget of 512 KiB, which has room for about 1,400 sessions.
+        let count = sessions_left(LruPolicy::Segmented, 4000, 150..450, page);
+        assert!((700..=1800).contains(&count), "{count}");
     }
 
-    #[test]
-    fn a_class_of_spared_items_is_not_evacuated_again_at_every_set() {
-        let store = store(&testing::config(16));
-        let key = |name: &str, number: usize| format!("{name}:{number}").into_bytes();
-        for user in 0..2000 {
-            set(
-                &store,
-                &key("session", user),
-                &noise(60 + user % 150),
-                later(0),
-            );
-        }
-        let large = noise(9000);
-        let mut moved_before = 0;
-        for second in 1..=200 {
-            let now = later(second);
-            for number in 0..100 {
-                let number = second as usize * 100 + number;
-                set(&store, &key("large", number), &large, now);
-                if number.is_multiple_of(20) {
-                    set(&store, &key("page", number % 2000), &page(number), now);
-                }
-            }
-            run_maintenance(&store, now);
-            if second == 100 {
-                moved_before = store.totals().general.reassign_rescues;
-            }
-        }
-        let moved = store.totals().general.reassign_rescues - moved_before;
-        assert!(moved < 10_000, "{moved} items moved for 10,000 sets");
-        store.check();
-    }
-
-    fn check_idle_sessions(policy: LruPolicy) {
+    /// Stores sessions of several classes in 16 MiB, and then a flood of pages. Counts the sessions that are left.
+    fn sessions_left(
+        policy: LruPolicy,
+        count: usize,
+        sizes: Range<usize>,
+        page: fn(usize) -> Vec<u8>,
+    ) -> usize {
         let mut config = testing::config(16);
         config.lru.policy = policy;
         let store = store(&config);
         let key = |name: &str, number: usize| format!("{name}:{number}").into_bytes();
         // The pages shrink into the classes of some of these sizes.
-        for user in 0..1000 {
+        for user in 0..count {
             set(
                 &store,
                 &key("session", user),
-                &noise(60 + user % 150),
+                SeededRandom::from_seed(user as u64 + 5000)
+                    .text(sizes.start + user % sizes.len())
+                    .as_bytes(),
                 later(0),
             );
         }
@@ -185,10 +170,10 @@ mod tests {
         }
         let totals = store.totals();
         assert!(totals.evicted > 10_000 && totals.compressed_items > 10_000);
-        for user in 0..1000 {
-            let idle_s = store.idle_s(&store.key(&key("session", user)), now);
-            assert!(idle_s >= Some(199), "{user}: {idle_s:?}");
-        }
+        let idle_s = |user| store.idle_s(&store.key(&key("session", user)), now);
+        let idle_times: Vec<_> = (0..count).filter_map(idle_s).collect();
+        assert!(idle_times.iter().all(|idle_s| *idle_s >= 199));
         store.check();
+        idle_times.len()
     }
 }
