@@ -4,7 +4,9 @@ use std::cell::RefCell;
 
 use larder_base::time::{Expiry, Now};
 
+use super::page_mover::{EvacuationPurpose, EvacuationStep};
 use crate::compress::tests::compressing;
+use crate::shard::Evict;
 use crate::slot::Exempt;
 use crate::testing;
 use crate::testing::NOW;
@@ -33,6 +35,35 @@ fn fill(store: &Store, size: usize, now: Now) {
         set(store, key.as_bytes(), &noise(size), now);
         number += 1;
     }
+}
+
+#[test]
+fn a_class_without_victims_is_no_donor_again_until_the_next_tick() {
+    let store = store(&testing::config(8));
+    fill(&store, 5000, NOW);
+    for number in 0..2000 {
+        set(
+            &store,
+            format!("recent {number:04}").as_bytes(),
+            &noise(300),
+            later(1),
+        );
+    }
+    let key = store.key(b"recent 0000");
+    let mut shard = store.slot(key.hash).lock(later(1));
+    let handle = shard.items.find(key.bytes, key.hash.0).unwrap().handle;
+    let donor = shard.items.chunk_class_of(handle);
+    shard.cancel_evacuation();
+    shard.eviction.ranking.reset();
+    assert!(shard.try_evacuate_from(donor, EvacuationPurpose::request(Evict::Old), later(1)));
+    let mut steps = std::iter::repeat_with(|| shard.evacuation_step(later(1)));
+    assert_eq!(
+        steps.find(|step| *step != EvacuationStep::Unfinished),
+        Some(EvacuationStep::Idle)
+    );
+    assert!(shard.eviction.ranking.contenders().all(|id| id != donor));
+    shard.eviction.ranking.reset();
+    assert!(shard.eviction.ranking.contenders().any(|id| id == donor));
 }
 
 #[test]
