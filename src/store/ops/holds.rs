@@ -73,7 +73,7 @@ impl Shard {
 mod tests {
     use super::*;
     use crate::testing;
-    use crate::tests::{later, noise, set, store};
+    use crate::tests::{self, later, noise, run_maintenance, set, store};
 
     fn pin(store: &Store, key: &[u8]) -> Pin {
         let key = store.key(key);
@@ -138,6 +138,38 @@ mod tests {
             held.len()
         );
         assert_eq!(pin_count(&store), held.len());
+    }
+
+    #[test]
+    fn held_values_do_not_keep_abandoned_ones_from_aging_out() {
+        let store = store(&testing::config(64));
+        let value = noise(200_000);
+        let key = |name: &str, number: u32| format!("{name}:{number}").into_bytes();
+        let hold = |number| {
+            set(&store, &key("held", number), &value, later(0));
+            let sent = pin(&store, &key("held", number));
+            let holds = store.try_hold([&sent]);
+            store.unpin(sent);
+            holds
+        };
+        let _held: Vec<_> = (0..100).filter_map(hold).collect();
+        let mut now = later(0);
+        for number in 0..4000 {
+            now = later(number / 10);
+            set(&store, &key("new", number), &value, now);
+            if (2000..2040).contains(&number) {
+                for _ in 0..2 {
+                    assert!(tests::value(&store, &key("new", number), now).is_ok());
+                }
+            }
+            run_maintenance(&store, now);
+        }
+        let is_left = |number: &u32| {
+            store
+                .idle_s(&store.key(&key("new", *number)), now)
+                .is_some()
+        };
+        assert_eq!((2000..2040).filter(is_left).count(), 0);
     }
 
     #[test]
