@@ -147,8 +147,8 @@ fn bench_does_not_ask_about_its_own_items_if_it_can_list_them() {
     }
 }
 
-/// Types a line before the prompt of `--hash-password` appears, and these keys right after it. Returns the output, which
-/// ends with the exit code and the modes of the terminal.
+/// Types a line before the prompt of `--hash-password` appears, and these keys right after it. Returns the output,
+/// which ends with the exit code and the modes of the terminal.
 fn at_password_prompt(keys: &[u8]) -> String {
     let line = r#"read -r go; "$DAEMON" --hash-password app; echo "code $?"; stty -a; echo END"#;
     let mut terminal = Terminal::run(line, &[("DAEMON", path_text(&larderd()))]);

@@ -1,7 +1,7 @@
 //! Values that are sent without a copy stay unchanged for as long as the kernel may read them.
 //!
-//! The kernel copies whatever it delivers on this host, but only at the delivery. Until then, the server's socket refers
-//! to the store, as it does with a network card. [`FORCED`] makes the server ignore the reports of those copies.
+//! The kernel copies whatever it delivers on this host, but only at the delivery. Until then, the server's socket
+//! refers to the store, as it does with a network card. [`FORCED`] makes the server ignore the reports of those copies.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};

@@ -1,3 +1,5 @@
+//! Tests of the policy, and of flights over a real socket.
+
 use std::io::Read;
 use std::net::{Ipv4Addr, TcpListener};
 
