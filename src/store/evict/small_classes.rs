@@ -28,6 +28,8 @@ pub(super) struct SmallClasses {
     classes: u64,
     /// The classes whose chunks may store their items.
     hosts: u64,
+    /// The classes of which an item was spared since they became small. The others cost nothing.
+    idle: u64,
 }
 
 impl Shard {
@@ -50,8 +52,10 @@ impl Shard {
             return false;
         }
         let size = items.logical_size(header, items.chunk(handle));
-        let is_spared = small.classes & (1 << items.classes().class_of(size)) != 0;
+        let class = 1 << items.classes().class_of(size);
+        let is_spared = small.classes & class != 0;
         if is_spared {
+            self.eviction.small_classes.idle |= class;
             self.change_queue(handle, header.queue());
         }
         is_spared
@@ -67,12 +71,7 @@ impl Shard {
         let census = self.compression.census();
         let classes = self.items.classes();
         let mut candidates = ArrayVec::<_, { u64::BITS as usize }>::new();
-        let considered = 1..=classes.class_of(SPARED_ITEM_SIZE_MAX);
-        let mixed = considered
-            .clone()
-            .filter(|host| census.hosted(*host).chunk_bytes != 0);
-        let mixed_hosts = mixed.fold(0, |mask, host| mask | 1 << host);
-        for class in considered {
+        for class in 1..=classes.class_of(SPARED_ITEM_SIZE_MAX) {
             let ids = classes.chunk_classes_of(class);
             let stored: u64 = ids.map(|id| self.stats[id].mem_requested).sum();
             let plain_size = stored - census.hosted(class).logical_bytes;
@@ -80,12 +79,12 @@ impl Shard {
             let shard_count = u64::from(common.shard_count);
             if (1..=SMALL_CLASS_SIZE).contains(&((plain_size + owned.logical_bytes) * shard_count))
             {
-                // Only items that lie among compressed ones are ever spared.
-                let is_exposed = census.hosts(class) & mixed_hosts != 0;
-                let cost = if is_exposed {
-                    plain_size + owned.chunk_bytes
-                } else {
+                let idle = self.eviction.small_classes.idle & 1 << class;
+                small.idle |= idle;
+                let cost = if idle == 0 {
                     0
+                } else {
+                    plain_size + owned.chunk_bytes
                 };
                 candidates.push((cost * shard_count, class));
             }
