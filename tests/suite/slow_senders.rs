@@ -158,3 +158,22 @@ fn a_slow_sender_is_not_idle_but_one_that_has_stopped_is() {
         site.witness.stat("idle_kicks") == 1
     }));
 }
+
+#[test]
+fn a_crowd_of_senders_leaves_little_input_in_the_kernel() {
+    let mut site = Site::new(Server::start(&["-t1"]));
+    let mut senders: Vec<_> = (0..100).map(|_| site.sender()).collect();
+    let request = set(100_000);
+    for (range, unread_size_max) in [(0..5000, 0), (5000..25_000, 32 * 20_000)] {
+        let before = site.witness.stat("bytes_read");
+        for sender in &mut senders {
+            sender.write_all(&request[range.clone()]).expect("a server");
+        }
+        let wanted = before + (100 * range.len() - unread_size_max) as u64;
+        site.witness.await_stat("bytes_read", |size| size >= wanted);
+    }
+    for sender in &mut senders {
+        sender.write_all(&request[25_000..]).expect("a server");
+        expect(sender, "STORED\r\n");
+    }
+}
