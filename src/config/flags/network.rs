@@ -133,7 +133,7 @@ pub(super) const ROWS: &[Setting] = &[
     Setting {
         name: "zero-copy",
         help: "Let the network card read replies of at least 64 KiB directly from the cache, which saves CPU time. \
-               Does not apply to TLS, compressed values, clients on this host, a memory file or `--keep-memory`.",
+               Does not apply to TLS, compressed values, loopback, `-M`, a memory file or `--keep-memory`.",
         ..toggle!(zero_copy)
     },
     Setting {

@@ -49,7 +49,10 @@ impl Store {
 
     pub fn release(&self, holds: Holds) {
         for hold in holds.0 {
-            self.unpin(hold.pin);
+            let mut shard = self.lock_shard_of(&hold.pin);
+            let id = hold.pin.id as usize;
+            shard.transfers.held_size -= u64::from(shard.transfers.pins[id].stored_size);
+            shard.unpin(id);
         }
     }
 }
@@ -61,9 +64,11 @@ impl Shard {
         let state = &self.transfers.pins[pin.id as usize];
         let pinned_size = self.transfers.pinned_size - self.transfers.further_size;
         let share = self.items.common().memory_per_shard() / HELD_SHARE;
-        if state.blocks.is_some() || pinned_size > share || !self.can_replace_pinned() {
+        // Without eviction, the replacement of a held value could fail for lack of its memory.
+        if state.blocks.is_some() || pinned_size > share || !self.evicts() {
             return None;
         }
+        self.transfers.held_size += u64::from(state.stored_size);
         let pin = self.pin_again(pin);
         Some(Hold { pin, arena })
     }
@@ -138,6 +143,16 @@ mod tests {
             held.len()
         );
         assert_eq!(pin_count(&store), held.len());
+        assert!(pin(&store, b"popular").allows_another());
+    }
+
+    #[test]
+    fn nothing_is_held_without_eviction() {
+        for config in testing::without_eviction(testing::config(64)) {
+            let store = store(&config);
+            set(&store, b"k", &noise(100_000), later(0));
+            assert!(store.try_hold([&pin(&store, b"k")]).is_none());
+        }
     }
 
     #[test]

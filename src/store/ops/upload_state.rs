@@ -197,6 +197,8 @@ pub(crate) struct Transfers {
     pub(super) pinned_size: u64,
     /// The part of `pinned_size` that comes from further pins.
     pub(super) further_size: u64,
+    /// The part of `pinned_size` that belongs to holds.
+    pub(super) held_size: u64,
     pub(super) uploads: Uploads,
 }
 
