@@ -10,12 +10,13 @@ use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::Get;
 use nix::{getsockopt_impl, libc};
 
-/// The start of the kernel's `struct tcp_info`, up to `tcpi_last_data_recv`.
-type Fields = [u32; LAST_DATA_RECV + 1];
+/// The start of the kernel's `struct tcp_info`, up to `tcpi_snd_wnd`, which is zero before Linux 5.4.
+type Fields = [u32; SEND_WINDOW + 1];
 
 // Positions in `Fields`.
 const LAST_DATA_SENT: usize = 11;
 const LAST_DATA_RECV: usize = 13;
+const SEND_WINDOW: usize = 57;
 
 struct Reader {
     fields: Fields,
@@ -40,7 +41,7 @@ impl Get<Option<Fields>> for Reader {
 
     #[expect(unsafe_code, reason = "the trait has this signature")]
     unsafe fn assume_init(self) -> Option<Fields> {
-        (self.size as usize == size_of::<Fields>()).then_some(self.fields)
+        (self.size as usize > LAST_DATA_RECV * size_of::<u32>()).then_some(self.fields)
     }
 }
 
@@ -68,4 +69,9 @@ pub(super) fn time_without_output(socket: &impl AsFd) -> Option<Duration> {
 /// The time since the last input has arrived, or else since the handshake.
 pub(super) fn time_without_input(socket: &impl AsFd) -> Option<Duration> {
     field(socket, LAST_DATA_RECV).map(|ms| Duration::from_millis(ms.into()))
+}
+
+/// The bytes that the peer has last offered to take, unless that is zero or unknown.
+pub(super) fn send_window(socket: &impl AsFd) -> Option<u32> {
+    field(socket, SEND_WINDOW).filter(|size| *size > 0)
 }

@@ -47,8 +47,12 @@ fn store_secrets(client: &mut Client, count: usize) {
 
 /// A client that has sent these requests, and whose socket takes only the start of a large reply.
 fn late_reader(address: SocketAddr, requests: &str) -> TcpStream {
+    reader_with_buffer(address, requests, 50_000)
+}
+
+fn reader_with_buffer(address: SocketAddr, requests: &str, size: usize) -> TcpStream {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).expect("a socket");
-    socket.set_recv_buffer_size(50_000).expect("an option");
+    socket.set_recv_buffer_size(size).expect("an option");
     socket
         .set_read_timeout(Some(test_timeout()))
         .expect("an option");
@@ -191,6 +195,31 @@ fn a_client_that_writes_to_a_closed_connection_gets_a_reset() {
         "{error}"
     );
     assert!(wait_until(|| descriptor_count(server.pid()) == before));
+}
+
+#[test]
+fn a_timeout_frees_the_place_of_a_client_that_reads_nothing() {
+    let server = start(&["-o", "idle_timeout=1"]);
+    let mut writer = server.connect();
+    store(&mut writer, "k", &incompressible(SIZE));
+    let without_clients = descriptor_count(server.pid()) - 1;
+    let _reader = late_reader(server.address(), "mg k v\r\n");
+    assert!(wait_until(
+        || descriptor_count(server.pid()) <= without_clients
+    ));
+}
+
+#[test]
+fn a_client_with_a_tiny_window_gets_a_copy() {
+    let server = start(&[]);
+    let mut writer = server.connect();
+    let value = incompressible(SIZE);
+    store(&mut writer, "k", &value);
+    expect_value(
+        &mut reader_with_buffer(server.address(), "mg k v\r\n", 4096),
+        &value,
+    );
+    assert_eq!(zero_copy_size(&mut writer), 0);
 }
 
 #[test]

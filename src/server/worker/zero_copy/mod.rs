@@ -18,6 +18,7 @@ mod tests;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use crate::config::Config;
 
@@ -26,6 +27,12 @@ pub(super) const VALUES_SIZE_MIN: usize = 64 << 10;
 
 /// A flight keeps a copy of the rest of its reply, which may have at most this many bytes.
 pub(super) const TEXT_SIZE_MAX: usize = 4 << 10;
+
+/// If the kernel copies for a client with a smaller window, that client gets only a few KB a second.
+pub(super) const WINDOW_SIZE_MIN: u32 = 8 << 10;
+
+/// At a shutdown, a connection that could pass to the next process waits this long for its reports.
+pub(super) const SHUTDOWN_WAIT: Duration = Duration::from_millis(250);
 
 /// For this many seconds, a worker remembers the hosts for which the kernel has copied. A packet capture, for example,
 /// causes that only while it runs.
