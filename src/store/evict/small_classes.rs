@@ -5,8 +5,6 @@
 //! uncompressed size is small. It keeps its idle time, so sweeps and the last resort still evict it, and the retention
 //! rule comes first.
 
-use arrayvec::ArrayVec;
-
 use crate::item::ItemHeader;
 use crate::memory::arena::ItemHandle;
 use crate::memory::ids::ChunkClassId;
@@ -15,7 +13,7 @@ use crate::shard::{Evict, Shard};
 /// memcached keeps this many bytes of each slab class, however small the cache.
 pub(super) const SMALL_CLASS_SIZE: u64 = 2 << 20;
 
-/// The spared classes together take at most the memory limit divided by this. The smallest ones come first.
+/// A class is spared only if it also has at most the memory limit divided by this.
 const SPARED_SHARE: u64 = 32;
 
 /// Larger items are seldom sessions, and mostly have small classes.
@@ -28,8 +26,6 @@ pub(super) struct SmallClasses {
     classes: u64,
     /// The classes whose chunks may store their items.
     hosts: u64,
-    /// The classes of which an item was spared since they became small. The others cost nothing.
-    idle: u64,
 }
 
 impl Shard {
@@ -52,10 +48,8 @@ impl Shard {
             return false;
         }
         let size = items.logical_size(header, items.chunk(handle));
-        let class = 1 << items.classes().class_of(size);
-        let is_spared = small.classes & class != 0;
+        let is_spared = small.classes & (1 << items.classes().class_of(size)) != 0;
         if is_spared {
-            self.eviction.small_classes.idle |= class;
             self.change_queue(handle, header.queue());
         }
         is_spared
@@ -68,36 +62,18 @@ impl Shard {
         if self.policy.keeps_permanent_items() || common.flash.get().is_some() {
             return small;
         }
+        let size_max = SMALL_CLASS_SIZE.min(common.memory_limit() / SPARED_SHARE);
         let census = self.compression.census();
         let classes = self.items.classes();
-        let mut candidates = ArrayVec::<_, { u64::BITS as usize }>::new();
         for class in 1..=classes.class_of(SPARED_ITEM_SIZE_MAX) {
             let ids = classes.chunk_classes_of(class);
             let stored: u64 = ids.map(|id| self.stats[id].mem_requested).sum();
-            let plain_size = stored - census.hosted(class).logical_bytes;
-            let owned = census.owned(class);
-            let shard_count = u64::from(common.shard_count);
-            if (1..=SMALL_CLASS_SIZE).contains(&((plain_size + owned.logical_bytes) * shard_count))
-            {
-                let idle = self.eviction.small_classes.idle & 1 << class;
-                small.idle |= idle;
-                let cost = if idle == 0 {
-                    0
-                } else {
-                    plain_size + owned.chunk_bytes
-                };
-                candidates.push((cost * shard_count, class));
+            let size =
+                stored + census.owned(class).logical_bytes - census.hosted(class).logical_bytes;
+            if (1..=size_max).contains(&(size * u64::from(common.shard_count))) {
+                small.classes |= 1 << class;
+                small.hosts |= census.hosts(class);
             }
-        }
-        candidates.sort_unstable();
-        let mut spared_size = 0;
-        for (cost, class) in candidates {
-            spared_size += cost;
-            if spared_size > common.memory_limit() / SPARED_SHARE {
-                break;
-            }
-            small.classes |= 1 << class;
-            small.hosts |= census.hosts(class);
         }
         small
     }
@@ -105,52 +81,27 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::Range;
-
-    use larder_test_support::random::SeededRandom;
-
     use crate::compress::tests::page;
-    use crate::tests::{later, run_maintenance, set, store};
+    use crate::tests::{later, noise, run_maintenance, set, store};
     use crate::{LruPolicy, testing};
 
     #[test]
     fn idle_sessions_outlast_compressed_pages_and_keep_their_idle_time() {
-        for policy in [LruPolicy::Segmented, LruPolicy::S3Fifo] {
-            assert_eq!(sessions_left(policy, 1000, 60..210, page), 1000);
-        }
+        check_idle_sessions(LruPolicy::Segmented);
+        check_idle_sessions(LruPolicy::S3Fifo);
     }
 
-    #[test]
-    fn the_spared_classes_share_one_budget() {
-        // These pages shrink into the classes of all sessions.
-        let page = |number: usize| {
-            let text = SeededRandom::from_seed(number as u64).text(60 + number % 420);
-            (text + &"a".repeat(400)).into_bytes()
-        };
-        // Each of their classes fits into the budget of 512 KiB, which has room for about 1,400 sessions.
-        let count = sessions_left(LruPolicy::Segmented, 4000, 150..450, page);
-        assert!((700..=1800).contains(&count), "{count}");
-    }
-
-    /// Stores sessions of several classes in 16 MiB, and then a flood of pages. Counts the sessions that are left.
-    fn sessions_left(
-        policy: LruPolicy,
-        count: usize,
-        sizes: Range<usize>,
-        page: fn(usize) -> Vec<u8>,
-    ) -> usize {
+    fn check_idle_sessions(policy: LruPolicy) {
         let mut config = testing::config(16);
         config.lru.policy = policy;
         let store = store(&config);
         let key = |name: &str, number: usize| format!("{name}:{number}").into_bytes();
         // The pages shrink into the classes of some of these sizes.
-        for user in 0..count {
+        for user in 0..1000 {
             set(
                 &store,
                 &key("session", user),
-                SeededRandom::from_seed(user as u64 + 5000)
-                    .text(sizes.start + user % sizes.len())
-                    .as_bytes(),
+                &noise(60 + user % 150),
                 later(0),
             );
         }
@@ -169,10 +120,10 @@ mod tests {
         }
         let totals = store.totals();
         assert!(totals.evicted > 10_000 && totals.compressed_items > 10_000);
-        let idle_s = |user| store.idle_s(&store.key(&key("session", user)), now);
-        let idle_times: Vec<_> = (0..count).filter_map(idle_s).collect();
-        assert!(idle_times.iter().all(|idle_s| *idle_s >= 199));
+        for user in 0..1000 {
+            let idle_s = store.idle_s(&store.key(&key("session", user)), now);
+            assert!(idle_s >= Some(199), "{user}: {idle_s:?}");
+        }
         store.check();
-        idle_times.len()
     }
 }
