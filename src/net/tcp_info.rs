@@ -14,8 +14,11 @@ use nix::{getsockopt_impl, libc};
 type Fields = [u32; SEND_WINDOW + 1];
 
 // Positions in `Fields`.
+const SEGMENT_SIZE: usize = 4;
+const UNACKNOWLEDGED_SEGMENTS: usize = 6;
 const LAST_DATA_SENT: usize = 11;
 const LAST_DATA_RECV: usize = 13;
+const UNSENT_SIZE: usize = 36;
 const SEND_WINDOW: usize = 57;
 
 struct Reader {
@@ -71,7 +74,12 @@ pub(super) fn time_without_input(socket: &impl AsFd) -> Option<Duration> {
     field(socket, LAST_DATA_RECV).map(|ms| Duration::from_millis(ms.into()))
 }
 
-/// The bytes that the peer has last offered to take, unless that is zero or unknown.
-pub(super) fn send_window(socket: &impl AsFd) -> Option<u32> {
-    field(socket, SEND_WINDOW).filter(|size| *size > 0)
+/// The further bytes that the peer has offered to take, whether or not its program reads. Zero if that is unknown.
+pub(super) fn window_room(socket: &impl AsFd) -> usize {
+    let Ok(Some(fields)) = getsockopt(socket, TcpInfo) else {
+        return 0;
+    };
+    let field = |position: usize| fields[position] as usize;
+    let used = field(UNACKNOWLEDGED_SEGMENTS) * field(SEGMENT_SIZE) + field(UNSENT_SIZE);
+    field(SEND_WINDOW).saturating_sub(used)
 }

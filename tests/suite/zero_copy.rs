@@ -1,7 +1,8 @@
 //! Values that are sent without a copy stay unchanged for as long as the kernel may read them.
 //!
 //! The kernel copies whatever it delivers on this host, but only at the delivery. Until then, the server's socket
-//! refers to the store, as it does with a network card. [`FORCED`] makes the server ignore the reports of those copies.
+//! refers to the store, as it does with a network card. [`FORCED`] makes the server ignore the reports of those copies,
+//! and send beyond a client's window, so that a client which does not read stands in for lost packets.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -17,7 +18,7 @@ use crate::support::tier::skip;
 use crate::support::values::incompressible;
 use crate::support::{Client, Host, Server};
 
-pub(crate) const FORCED: (&str, &str) = ("LARDER_DEBUG_ZERO_COPY", "1");
+pub(crate) const FORCED: (&str, &str) = ("LARDER_DEBUG_ZERO_COPY", "2");
 
 const FLAGS: [&str; 4] = ["-t1", "-m64", "-o", "no_compress"];
 
@@ -47,12 +48,8 @@ fn store_secrets(client: &mut Client, count: usize) {
 
 /// A client that has sent these requests, and whose socket takes only the start of a large reply.
 fn late_reader(address: SocketAddr, requests: &str) -> TcpStream {
-    reader_with_buffer(address, requests, 50_000)
-}
-
-fn reader_with_buffer(address: SocketAddr, requests: &str, size: usize) -> TcpStream {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None).expect("a socket");
-    socket.set_recv_buffer_size(size).expect("an option");
+    socket.set_recv_buffer_size(50_000).expect("an option");
     socket
         .set_read_timeout(Some(test_timeout()))
         .expect("an option");
@@ -198,28 +195,22 @@ fn a_client_that_writes_to_a_closed_connection_gets_a_reset() {
 }
 
 #[test]
-fn a_timeout_frees_the_place_of_a_client_that_reads_nothing() {
-    let server = start(&["-o", "idle_timeout=1"]);
-    let mut writer = server.connect();
-    store(&mut writer, "k", &incompressible(SIZE));
-    let without_clients = descriptor_count(server.pid()) - 1;
-    let _reader = late_reader(server.address(), "mg k v\r\n");
-    assert!(wait_until(
-        || descriptor_count(server.pid()) <= without_clients
-    ));
-}
-
-#[test]
-fn a_client_with_a_tiny_window_gets_a_copy() {
-    let server = start(&[]);
+fn only_a_reply_that_fits_into_the_window_of_its_client_goes_without_a_copy() {
+    let server = Server::start_with(&FLAGS, &[(FORCED.0, "1")]);
     let mut writer = server.connect();
     let value = incompressible(SIZE);
     store(&mut writer, "k", &value);
-    expect_value(
-        &mut reader_with_buffer(server.address(), "mg k v\r\n", 4096),
-        &value,
-    );
+    let before = descriptor_count(server.pid());
+    let mut reader = late_reader(server.address(), "mg k v\r\nquit\r\n");
+    assert!(wait_until(|| descriptor_count(server.pid()) == before));
+    expect_value(&mut reader, &value);
     assert_eq!(zero_copy_size(&mut writer), 0);
+
+    // The kernel widens the window of a client that reads.
+    assert!(wait_until(|| {
+        writer.ask("mg k v\r\n", format!("VA {SIZE}\r\n{value}\r\n"));
+        zero_copy_size(&mut writer) > 0
+    }));
 }
 
 #[test]
@@ -256,7 +247,7 @@ fn values_are_copied_on_loopback_with_the_option_and_without_locked_memory() {
     for server in [
         Server::start(&FLAGS),
         start(&["--zero-copy=no"]),
-        Server::start_after(&format!("ulimit -l 0; export {}=1", FORCED.0), user),
+        Server::start_after(&format!("ulimit -l 0; export {}=2", FORCED.0), user),
     ] {
         let mut writer = server.connect();
         let value = incompressible(SIZE);
@@ -280,7 +271,6 @@ fn a_retransmission_has_the_value_that_was_requested() {
     let address = SocketAddr::from((NetworkHost::Primary.address(), 11211));
     let listen = format!("-l{}", address.ip());
     let flags = [&FLAGS[..], &[&listen, "-p11211"]].concat();
-    // With the defaults, the first send is tried without a copy too.
     for environment in [&[][..], &[FORCED]] {
         let command = network.command(NetworkHost::Primary, larderd());
         let _server = Server::start_through(command, &flags, environment);

@@ -96,8 +96,9 @@ pub(super) const COMMANDS: &[Setting] = &[
     Setting {
         name: "debug-zero-copy",
         kind: SettingKind::Environment("LARDER_DEBUG_ZERO_COPY"),
-        help: "Use `--zero-copy` even where the kernel reports that it copies. For tests only.",
-        ..switch!(debug_zero_copy)
+        help: "With 1, use `--zero-copy` even where the kernel reports that it copies. With 2, also \
+               beyond the client's window. For tests only.",
+        ..integer!("LEVEL", debug_zero_copy, 0..=2)
     },
     Setting {
         name: "auth-file",

@@ -116,7 +116,7 @@ impl Worker {
         } = connection;
         if let Some(flights) = flights.filter(|flights| !flights.is_empty()) {
             self.thread.report_closed(&context, &stream, &info, reason);
-            self.begin_draining(stream, flights, &info, reason);
+            self.begin_draining(stream, flights, &info);
         } else {
             self.thread.close(&context, stream, &info, reason, unread);
         }

@@ -9,8 +9,8 @@ use crate::Store;
 use crate::api::Pin;
 use crate::shard::Shard;
 
-/// Values are held only while at most this fraction of their shard's memory is pinned. A client that never reads keeps
-/// its holds for as long as it stays connected.
+/// Values are held only while at most this fraction of their shard's memory is pinned. A host that vanishes keeps its
+/// holds until TCP gives it up.
 const HELD_SHARE: u64 = 16;
 
 /// The holds on the values of one reply.

@@ -11,12 +11,9 @@ use super::flights::Flights;
 use crate::net::stream::Stream;
 use crate::server::worker::connection_table::ConnectionInfo;
 use crate::server::worker::{FIRST_DRAINING_TOKEN, Worker};
-use crate::session::CloseReason;
 
-/// The kernel gives up a client that takes no byte for this long. It waits less for that of a closed socket.
-const DRAINING_TIMEOUT: Duration = Duration::from_mins(5);
-
-const STUCK_AFTER: Duration = Duration::from_millis(500);
+/// The kernel gives up a host that acknowledges nothing for this long. A flight never waits for the client's program.
+const DRAINING_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(in crate::server::worker) struct Draining {
     stream: Stream,
@@ -32,20 +29,9 @@ impl Worker {
         mut stream: Stream,
         flights: Box<Flights>,
         info: &ConnectionInfo,
-        reason: CloseReason,
     ) {
         self.thread.server.unlist(info);
-        // A timeout or an operator closes a stuck client in order to free its place.
-        let is_stuck = !matches!(reason, CloseReason::Normal | CloseReason::Shutdown)
-            && stream.time_without_output() >= Some(STUCK_AFTER);
-        if is_stuck {
-            stream.abort();
-        }
-        stream.finish_without_closing(if is_stuck {
-            STUCK_AFTER
-        } else {
-            DRAINING_TIMEOUT
-        });
+        stream.finish_without_closing(DRAINING_TIMEOUT);
         let index = self.draining.insert(Draining {
             stream,
             flights,

@@ -6,6 +6,9 @@
 //! **Invariant:** bytes that the kernel may still read belong to a *flight*, which only the kernel's report releases.
 //! Every other end of a flight, such as the exit of its worker, keeps them for good.
 //!
+//! A reply goes that way only if it fits into the window that its client has offered. A flight therefore lasts one
+//! round trip unless packets are lost, and a client that reads slowly or never gets a copy.
+//!
 //! * This file: which clients are sent values that way.
 //! * `flights.rs`: the flights of one socket.
 //! * `draining.rs`: keeps the socket of a closed connection open until its last report.
@@ -21,15 +24,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::config::Config;
+use crate::net::stream::Stream;
 
 /// Below this many bytes of values, a copy is faster than pinning their pages and reading the report.
 pub(super) const VALUES_SIZE_MIN: usize = 64 << 10;
 
 /// A flight keeps a copy of the rest of its reply, which may have at most this many bytes.
 pub(super) const TEXT_SIZE_MAX: usize = 4 << 10;
-
-/// If the kernel copies for a client with a smaller window, that client gets only a few KB a second.
-pub(super) const WINDOW_SIZE_MIN: u32 = 8 << 10;
 
 /// At a shutdown, a connection that could pass to the next process waits this long for its reports.
 pub(super) const SHUTDOWN_WAIT: Duration = Duration::from_millis(250);
@@ -53,7 +54,9 @@ enum Mode {
     Off,
     On,
     /// For tests, whose devices all make the kernel report a copy.
-    Forced,
+    IgnoringCopies,
+    /// For tests that need long flights. It ignores the window too.
+    Always,
 }
 
 impl ZeroCopyPolicy {
@@ -61,8 +64,9 @@ impl ZeroCopyPolicy {
         Self {
             mode: match (config.zero_copy, config.debug_zero_copy) {
                 (false, _) => Mode::Off,
-                (true, false) => Mode::On,
-                (true, true) => Mode::Forced,
+                (true, 0) => Mode::On,
+                (true, 1) => Mode::IgnoringCopies,
+                (true, _) => Mode::Always,
             },
             copied_hosts: HashSet::new(),
             cleared_s: 0,
@@ -71,7 +75,7 @@ impl ZeroCopyPolicy {
 
     pub(super) fn allows(&mut self, host: IpAddr, now_s: u32) -> bool {
         if self.mode != Mode::On {
-            return self.mode == Mode::Forced;
+            return self.mode != Mode::Off;
         }
         if now_s.saturating_sub(self.cleared_s) >= COPIED_MEMORY_S {
             self.copied_hosts.clear();
@@ -82,11 +86,15 @@ impl ZeroCopyPolicy {
             && !self.copied_hosts.contains(&host)
     }
 
+    pub(super) fn fits_window(&self, stream: &Stream, size: usize) -> bool {
+        self.mode == Mode::Always || size <= stream.window_room()
+    }
+
     /// Records that the kernel has copied a send to this host. Returns false if such reports are ignored.
     fn note_copy(&mut self, host: IpAddr) -> bool {
         if self.copied_hosts.len() < COPIED_HOSTS_MAX {
             self.copied_hosts.insert(host);
         }
-        self.mode != Mode::Forced
+        self.mode == Mode::On
     }
 }

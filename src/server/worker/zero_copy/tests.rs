@@ -57,7 +57,7 @@ enum Ending {
 /// has received any of their bytes.
 fn leaks(ending: Ending) -> bool {
     let server = TestServer::new(Config {
-        debug_zero_copy: true,
+        debug_zero_copy: 2,
         ..Config::default()
     });
     let context = server.context();
