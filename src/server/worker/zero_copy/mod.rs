@@ -7,7 +7,7 @@
 //! Every other end of a flight, such as the exit of its worker, keeps them for good.
 //!
 //! A reply goes that way only if it fits into the window that its client has offered. A flight therefore lasts one
-//! round trip unless packets are lost, and a client that reads slowly or never gets a copy.
+//! round trip unless packets are lost, and the replies to a slow or stalled reader are copied.
 //!
 //! * This file: which clients are sent values that way.
 //! * `flights.rs`: the flights of one socket.
