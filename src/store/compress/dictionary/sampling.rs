@@ -205,12 +205,18 @@ impl Shard {
         if self.flushes.is_due(now) {
             return;
         }
-        for offset in 0..u64::from(bucket_count) {
+        let index = self.items.index();
+        let buckets = (0..u64::from(bucket_count)).map(|offset| {
             // Use the low bits, because the high ones selected the shard.
-            let bucket =
-                ((hash & u64::from(u32::MAX)) + offset) % u64::from(self.items.index().buckets());
-            let bucket = u32::try_from(bucket).expect("a remainder of a division by a u32");
-            self.items.index().for_each_in_bucket(bucket, |handle| {
+            let bucket = ((hash & u64::from(u32::MAX)) + offset) % u64::from(index.buckets());
+            u32::try_from(bucket).expect("a remainder of a division by a u32")
+        });
+        let arena = self.items.memory().arena();
+        for bucket in buckets.clone() {
+            index.for_each_in_bucket(bucket, |handle| arena.prefetch_key(handle));
+        }
+        for bucket in buckets {
+            index.for_each_in_bucket(bucket, |handle| {
                 let chunk = self.items.chunk(handle);
                 let header = ItemHeader::read(chunk);
                 if !self.is_dead(&header, chunk, now) {
