@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::fills::Fills;
-use crate::cluster::replication::{Dictionary, Form, Mark, Value};
+use crate::cluster::replication::{Dictionary, Form, Mark, Stamp, Stored, Value};
 use crate::limits::{COPIED_VALUE_SIZE_MAX, COPY_SIZE_MAX};
 use crate::protocol::key::is_size;
 use crate::session::Shared;
 use crate::session::write::{Origin, Writer};
 use crate::store::{
-    Arrival, Compress, Delete, Fetch, Fetched, FlashValue, HashedKey, Hit, NumberedDictionary,
-    PeerPut, PeerValue, Pin, Put, PutStatus, Store, StoredForm,
+    Arrival, Compress, Delete, Fetch, Fetched, FlashValue, HashedKey, Hit, ItemStamp,
+    NumberedDictionary, PeerPut, PeerValue, Pin, Put, PutStatus, Store, StoredForm,
 };
 use crate::time::{Expiry, Now};
 
@@ -30,6 +30,20 @@ pub(in crate::session) fn set_of(value: &Value, now: Now) -> Put {
         expiry: expiry_of(value.ttl_s, now),
         drop_on_failure: true,
         ..Put::SET
+    }
+}
+
+fn arrival_of(value: &Value, mark: Mark) -> Arrival {
+    Arrival {
+        is_replica: mark == Mark::Replica,
+        idle_s: value.idle_s,
+    }
+}
+
+pub(in crate::session) const fn stamp_of(stamp: ItemStamp) -> Stamp {
+    Stamp {
+        serial: stamp.serial,
+        is_replica: stamp.is_replica,
     }
 }
 
@@ -134,16 +148,15 @@ impl Shared {
         key: &[u8],
         skipped: Option<&AtomicU64>,
     ) -> Option<Value> {
-        Some(self.read_as(ReadAs::Plain, key, skipped)?.0)
+        Some(self.read_as(ReadAs::Plain, key, skipped)?.value)
     }
 
-    /// Also returns the plain size.
     pub(in crate::session) fn read_as(
         &self,
         read_as: ReadAs,
         key: &[u8],
         skipped: Option<&AtomicU64>,
-    ) -> Option<(Value, usize)> {
+    ) -> Option<Stored> {
         let store = &self.store;
         let now = self.clock.now();
         let key = self.checked_key(key)?;
@@ -152,7 +165,7 @@ impl Shared {
             flash_value: FlashValue::Unneeded,
             ..Fetch::default()
         };
-        let (mut value, size, pin) = store.fetch(&key, now, &how, |fetched| {
+        let (mut stored, pin) = store.fetch(&key, now, &how, |fetched| {
             let Fetched::Hit(hit) = fetched else {
                 return None;
             };
@@ -167,10 +180,17 @@ impl Shared {
                 return None;
             }
             let (value, pin) = read_hit(store, hit, read_as, now);
-            Some((value, size, pin))
+            let stored = Stored {
+                value,
+                plain_size: size,
+                stamp: stamp_of(hit.stamp()),
+            };
+            Some((stored, pin))
         })?;
-        read_rest(store, &mut value, pin);
-        Some((value, size))
+        if pin.is_some() {
+            read_rest(store, &mut stored.value, pin);
+        }
+        Some(stored)
     }
 
     /// Stores a value from another node. `is_fill` says that it is one of many. Returns false if the store rejects it,
@@ -221,10 +241,7 @@ impl Shared {
             bytes: &value.data,
             dictionary: dictionary.as_ref(),
         };
-        let arrival = Arrival {
-            is_replica: mark == Mark::Replica,
-            idle_s: value.idle_s,
-        };
+        let arrival = arrival_of(value, mark);
         match writer.put_from_peer(&set_of(value, writer.now), compressed, arrival) {
             PeerPut::Stored => {
                 fills.count_dense(key.len() + value.data.len());
@@ -263,6 +280,14 @@ impl Shared {
         let put = set_of(value, writer.now);
         let data = &value.data;
         let mut idle_s = value.idle_s;
+        // A value without an idle time is a client's recent write, which usually replaces an item.
+        if idle_s > 0
+            && compress == Compress::Later
+            && data.len() <= COPY_SIZE_MAX
+            && writer.try_add_from_peer(&put, data, arrival_of(value, mark))
+        {
+            return true;
+        }
         if idle_s > 0
             && let Some(own_s) = self.store.idle_s(&key, writer.now)
         {

@@ -12,6 +12,9 @@
 //!                                         ^ Queues::next_unsorted
 //! ```
 //!
+//! A sort that has caught up waits while items keep arriving and memory is free. Nothing is evicted yet, and its steps
+//! would hold the locks that the arrivals need.
+//!
 //! Clients use the queues between the steps. At worst, that leaves a few items nearer to the head than they belong.
 
 use larder_base::time::Now;
@@ -163,19 +166,38 @@ impl QueueSorting {
 impl Shard {
     /// Dates the last use of an item that has just arrived to `idle_s` before `now`, and has it sorted into its queue.
     pub(crate) fn backdate(&mut self, handle: ItemHandle, idle_s: u32, now: Uptime) {
-        self.items.set_idle(handle, idle_s, now);
-        if idle_s < IDLE_MIN_S {
+        if !self.date_arrival(handle, idle_s, now) {
             return;
         }
         // Overwriting an item marks it as active, which would let it outlast newer ones.
         item::set_flag(self.items.header_mut(handle), Flag::ACTIVE, false);
-        let header = self.items.header(handle);
-        let size = self.items.memory_size(handle, &header);
-        self.sorting.arrived_size += u64::from(size);
-        if self.sorting.sort.is_some() {
-            // The item may have been sorted as a new one already.
-            self.items.move_to_queue(handle, header.queue());
+        let current = self.items.header(handle).queue();
+        let queue = self.policy.idle_entry(current);
+        // During a sort, the item may have been sorted as a new one already.
+        if queue != current || self.sorting.sort.is_some() {
+            self.change_queue(handle, queue);
         }
+    }
+
+    /// Like [`Self::link`] and then [`Self::backdate`], without the move between two queues.
+    pub(crate) fn link_backdated(&mut self, handle: ItemHandle, idle_s: u32, now: Now) {
+        let is_idle = idle_s > 0 && self.date_arrival(handle, idle_s, now.uptime());
+        let policy = self.policy;
+        self.link_in(handle, now, |queue| match is_idle {
+            true => policy.idle_entry(queue),
+            false => queue,
+        });
+    }
+
+    /// Returns whether the item must be sorted.
+    fn date_arrival(&mut self, handle: ItemHandle, idle_s: u32, now: Uptime) -> bool {
+        self.items.set_idle(handle, idle_s, now);
+        if idle_s < IDLE_MIN_S {
+            return false;
+        }
+        let size = self.items.memory_size(handle, &self.items.header(handle));
+        self.sorting.arrived_size += u64::from(size);
+        true
     }
 
     /// Starts a sort, however few items there are, and gives each class its first step. Otherwise the first clients
@@ -212,6 +234,7 @@ impl Shard {
             return Progress::Done;
         }
         let size_min = self.items.common().memory_per_shard() / ARRIVED_SHARE;
+        let has_caught_up = (self.sorting.sort.as_ref()).is_some_and(|it| it.sorted_count == 0);
         let mut sort = match self.sorting.sort.take() {
             Some(sort) => sort,
             None if self.sorting.arrived_size >= size_min => self.begin_sort(now),
@@ -219,6 +242,10 @@ impl Shard {
         };
         if std::mem::take(&mut self.sorting.arrived_size) > 0 {
             sort.lingers_until = now.uptime().plus_s(LINGER_S);
+            if has_caught_up && !self.items.common().pool.is_nearly_full() {
+                self.sorting.sort = Some(sort);
+                return Progress::Done;
+            }
         }
         let progress = self.sort_step(&mut sort, now);
         let is_over = match progress {

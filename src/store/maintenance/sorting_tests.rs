@@ -8,8 +8,8 @@ use crate::item::Queue;
 use crate::slot::ShardSlot;
 use crate::snapshot::in_memory;
 use crate::testing::NOW;
-use crate::tests::{later, noise, run_maintenance, set, store, value};
-use crate::{Delete, LruPolicy, Store, StoreConfig, testing};
+use crate::tests::{SET, later, noise, run_maintenance, set, store, value};
+use crate::{Arrival, Delete, LruPolicy, Store, StoreConfig, testing};
 
 const SESSION_COUNT: u32 = 2500;
 
@@ -130,6 +130,96 @@ fn idle_sessions_outlast_a_burst_that_is_faster_than_maintenance() {
         write(&new, "burst", 3_000_000 / size, size as usize, later(0));
         assert_eq!(lost_sessions(&new, later(0)), 0, "{size}");
         assert!(new.totals().evicted > 2000);
+    }
+}
+
+/// Stores an item as a resync does.
+fn arrive_from_peer(store: &Store, key: &str, value: &[u8], idle_s: u32) {
+    let arrival = Arrival {
+        is_replica: true,
+        idle_s,
+    };
+    if !store.try_add_from_peer(&store.key(key.as_bytes()), &SET, value, arrival, later(0)) {
+        arrive(store, key, value, idle_s, later(0));
+    }
+}
+
+fn unsorted_queue_count(store: &Store, queue: Queue) -> usize {
+    let count = |slot: &ShardSlot| {
+        let items = &slot.inspect().items;
+        let next = |id| items.queues(id).next_unsorted(items.memory(), queue);
+        items.chunk_class_ids().filter_map(next).count()
+    };
+    store.slots.iter().map(count).sum()
+}
+
+/// Sessions and newer pages arrive in this share of the memory, with maintenance in between.
+fn store_with_waiting_sort(percent: u32) -> Store {
+    let store = store(&StoreConfig {
+        compress: false,
+        ..testing::config(16)
+    });
+    let page_count = percent * 140;
+    for number in 0..page_count {
+        if number < SESSION_COUNT {
+            arrive_from_peer(&store, &format!("session:{number}"), &noise(300), 80);
+        }
+        arrive_from_peer(
+            &store,
+            &format!("page:{number}"),
+            &noise(1000),
+            2 + number * 37 % 78,
+        );
+        if number % 500 == 499 || number + 1 == page_count {
+            store.maintenance(later(0));
+        }
+    }
+    store
+}
+
+#[test]
+fn a_sort_waits_for_the_last_arrival_while_memory_is_free() {
+    let store = store_with_waiting_sort(50);
+    store.check();
+    run_maintenance(&store, later(1));
+    assert_eq!(unsorted_queue_count(&store, Queue::Cold), 0);
+    for number in 0..1000 {
+        arrive_from_peer(
+            &store,
+            &format!("late:{number}"),
+            &noise(1000),
+            2 + number % 50,
+        );
+    }
+    let mut shard = store.lock(0, later(1));
+    assert!(shard.sort_queues(later(1)).is_done());
+    let items = &shard.items;
+    let next = |id| items.queues(id).next_unsorted(items.memory(), Queue::Cold);
+    assert!(items.chunk_class_ids().any(|id| next(id).is_some()));
+    drop(shard);
+    // No client marks the shards, so maintenance must return by itself.
+    run_maintenance(&store, later(1));
+    run_maintenance(&store, later(2));
+    assert_eq!(unsorted_queue_count(&store, Queue::Cold), 0);
+}
+
+#[test]
+fn a_burst_evicts_the_oldest_arrivals_although_their_sort_has_waited() {
+    for size in [1000, 3000] {
+        let store = store_with_waiting_sort(85);
+        for number in (0..).take_while(|_| store.totals().evicted < 2000) {
+            set(
+                &store,
+                format!("burst:{number}").as_bytes(),
+                &noise(size),
+                later(0),
+            );
+        }
+        assert_eq!(lost_sessions(&store, later(0)), 0, "{size}");
+        let is_recent = |number: &u32| number * 37 % 78 < 20;
+        let is_lost = |number: &u32| !has(&store, &format!("page:{number}"), later(0));
+        let lost_count = (0..85 * 140).filter(is_recent).filter(is_lost).count();
+        assert_eq!(lost_count, 0, "{size}");
     }
 }
 

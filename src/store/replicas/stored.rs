@@ -1,5 +1,8 @@
-//! Compressed values that move between nodes as they are stored. Nothing is decompressed, trained or compressed, and
-//! the receiver needs no more memory than the sender.
+//! Values that move between nodes as they are stored. Nothing is decompressed, trained or compressed, and the receiver
+//! needs no more memory than the sender.
+//!
+//! Most keys of a transfer are new to the receiver. Like those of a snapshot, their items get their state before they
+//! are linked, which takes one lock and one lookup.
 
 use std::sync::Arc;
 
@@ -7,12 +10,14 @@ use arrayvec::ArrayVec;
 use larder_base::limits::{COMPRESSED_VALUE_SIZE_MAX, COPIED_VALUE_SIZE_MAX};
 use larder_base::time::Now;
 
-use crate::Store;
 use crate::api::{HashedKey, Pin, Put};
 use crate::compress::foreign::CompressedValue;
 use crate::compress::state::NumberedDictionary;
 use crate::evict::retry::MayEvict;
+use crate::item::{self, ItemSpec, State};
+use crate::memory::arena::ItemHandle;
 use crate::shard::{AllocError, Shard};
+use crate::{Store, value_size};
 
 /// A compressed value from a peer, which has not been checked.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +42,13 @@ pub enum PeerPut {
     /// The settings forbid that form, or there is no memory. This is the plain value.
     MustBePlain(Vec<u8>),
     Invalid,
+}
+
+/// A value in the form in which it is stored.
+#[derive(Clone, Copy, Debug)]
+enum Bytes<'v> {
+    Plain(&'v [u8]),
+    Compressed(&'v [u8]),
 }
 
 impl PeerValue<'_> {
@@ -96,6 +108,27 @@ impl Store {
         }
     }
 
+    /// Stores a plain value from a peer as [`Self::put`] would, if its key is new and that takes no further work.
+    /// Otherwise returns false, and stores nothing.
+    pub fn try_add_from_peer(
+        &self,
+        key: &HashedKey<'_>,
+        put: &Put,
+        value: &[u8],
+        arrival: Arrival,
+        now: Now,
+    ) -> bool {
+        if self.is_short_of_memory() && self.compression.is_for_dictionary(value.len()) {
+            return false;
+        }
+        let mut shard = self.slot(key.hash).lock(now);
+        let spec = shard.put_spec(key, put, value_size(value));
+        !shard.eviction.wants_upkeep()
+            && !shard.sampling.includes(key.hash)
+            && shard.items.find(key.bytes, key.hash.0).is_none()
+            && (shard.add_arrival(&spec, key, Bytes::Plain(value), arrival, now)).is_ok()
+    }
+
     fn keeps_compressed(&self, value: &CompressedValue<'_>) -> bool {
         let size = value.plain_size();
         match value {
@@ -118,21 +151,55 @@ impl Shard {
         let Some((spec, class)) = self.spec_if_accepted(key, put, &value) else {
             return Ok(false);
         };
-        let old = self.find_for_put(key, put, now);
-        let own_idle_s = old.map(|old| self.items.idle_s(&old.header, now.uptime()));
-        let handle = self.store_compressed(&spec, key, value.bytes(), old.as_ref(), now)?;
-        if arrival.is_replica {
-            self.mark(handle);
-        }
-        let idle_s = arrival.idle_s.min(own_idle_s.unwrap_or(u32::MAX));
-        if idle_s > 0 {
-            self.backdate(handle, idle_s, now.uptime());
-        }
+        let handle = if self.items.find(key.bytes, key.hash.0).is_none() {
+            self.add_arrival(&spec, key, Bytes::Compressed(value.bytes()), arrival, now)?
+        } else {
+            let old = self.find_for_put(key, put, now);
+            let own_idle_s = old.map(|old| self.items.idle_s(&old.header, now.uptime()));
+            let handle = self.store_compressed(&spec, key, value.bytes(), old.as_ref(), now)?;
+            if arrival.is_replica {
+                self.mark(handle);
+            }
+            let idle_s = arrival.idle_s.min(own_idle_s.unwrap_or(u32::MAX));
+            if idle_s > 0 {
+                self.backdate(handle, idle_s, now.uptime());
+            }
+            handle
+        };
         if self.sampling.includes(key.hash) {
             let reply = self.items.stored_reply(handle, class);
             self.record_sampled_store(key, &reply, now);
         }
         Ok(true)
+    }
+
+    /// Stores an item whose key is not in the index. On an error, nothing is stored.
+    #[inline(always)]
+    fn add_arrival(
+        &mut self,
+        spec: &ItemSpec,
+        key: &HashedKey<'_>,
+        value: Bytes<'_>,
+        arrival: Arrival,
+        now: Now,
+    ) -> Result<ItemHandle, AllocError> {
+        let (Bytes::Plain(bytes) | Bytes::Compressed(bytes)) = value;
+        let spec = ItemSpec {
+            value_size: value_size(bytes),
+            ..*spec
+        };
+        let handle = self.build(&spec, key.bytes, bytes, now)?;
+        let is_compressed = matches!(value, Bytes::Compressed(_));
+        item::set_state(
+            self.items.header_mut(handle),
+            State::COMPRESSED,
+            is_compressed,
+        );
+        self.insert_or_free(key.hash.0, handle, now)?;
+        item::set_replica(self.items.header_mut(handle), arrival.is_replica);
+        self.link_backdated(handle, arrival.idle_s, now);
+        self.readmit_ghost(handle, key.hash.0);
+        Ok(handle)
     }
 }
 
@@ -228,6 +295,33 @@ mod tests {
             let idle_s = target.idle_s(&target.key(b"k"), later(0));
             assert_eq!(idle_s, Some(expected_s));
         }
+    }
+
+    #[test]
+    fn a_plain_value_is_added_with_its_state_unless_its_key_has_an_item() {
+        let target = compressing(4);
+        let mut added_count = 0;
+        for number in 0..200_u32 {
+            let name = number.to_string().into_bytes();
+            let key = target.key(&name);
+            let arrival = Arrival {
+                is_replica: number % 2 == 0,
+                idle_s: number,
+            };
+            let add = |value| target.try_add_from_peer(&key, &SET, value, arrival, later(0));
+            if !add(b"first") {
+                assert_eq!(target.stamp(&key, later(0)), None);
+                continue;
+            }
+            added_count += 1;
+            assert!(!add(b"second"));
+            let (stamp, _) = target.stamp(&key, later(0)).unwrap();
+            assert_eq!(stamp.is_replica, arrival.is_replica);
+            assert_eq!(target.idle_s(&key, later(0)), Some(number));
+            assert_eq!(value(&target, &name, later(0)), Ok(b"first".to_vec()));
+        }
+        assert!(added_count > 100, "{added_count}");
+        target.check();
     }
 
     proptest! {

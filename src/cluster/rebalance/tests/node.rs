@@ -12,7 +12,7 @@ use crate::rebalance::{
 use crate::replication::{
     self, Cause, CopyRule, DelayedFlush, Dictionary, FileKind, Form, ItemFilter, Items, LoadedFile,
     Mark, Mode, Recovery, Replication, SaveKind, SavedState, ScanStep, Serials, Settings, Stamp,
-    Startup, Value,
+    Startup, Stored, Value,
 };
 use crate::{Node, NodeList};
 
@@ -240,8 +240,12 @@ impl Items for SimulatedNode {
         })
     }
 
-    fn read_stored(&self, key: &[u8]) -> Option<(Value, usize)> {
-        Some((self.read(key)?, 8))
+    fn read_stored(&self, key: &[u8]) -> Option<Stored> {
+        Some(Stored {
+            value: self.read(key)?,
+            plain_size: 8,
+            stamp: self.stamp(key)?,
+        })
     }
 
     fn decompress(&self, _: &[u8], _: Option<&Dictionary>) -> Option<Vec<u8>> {

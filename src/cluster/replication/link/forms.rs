@@ -6,7 +6,7 @@
 //! previous batch has been acknowledged, or must be applied before the next one (`window.rs`).
 
 use super::Context;
-use crate::replication::items::{Dictionary, Form, Value};
+use crate::replication::items::{Dictionary, Form, Stored, Value};
 use crate::replication::message::{Batch, Forms, Text};
 
 /// The longest list. A store has no room for more dictionaries, so the links of a sender share this number. The
@@ -42,27 +42,29 @@ impl FormWriter {
         }
     }
 
-    /// Also returns what the value counts toward its batch besides its data.
+    /// Adds what the value counts toward its batch besides its data to `batch_size`.
     pub(super) fn read<C: Clone + Default + Eq>(
         &mut self,
         key: &[u8],
+        batch_size: &mut usize,
         cx: &Context<'_, C>,
-    ) -> Option<(Value, usize)> {
-        let (value, plain_size) = cx.items.read_stored(key)?;
-        let mut extra_size = (plain_size / PLAIN_SHARE).saturating_sub(value.data.len());
+    ) -> Option<Stored> {
+        let mut stored = cx.items.read_stored(key)?;
         let known = &mut self.dictionaries.0;
-        if let Form::Compressed(Some(dictionary)) = &value.form
+        if let Form::Compressed(Some(dictionary)) = &stored.value.form
             && !known.contains(dictionary)
         {
             if known.len() >= DICTIONARY_COUNT_MAX / cx.routing.peering_count() {
-                return Some((cx.items.read(key)?, 0));
+                stored.value = cx.items.read(key)?;
+                return Some(stored);
             }
             let text = cx.items.dictionary_text(dictionary);
-            extra_size += text.len();
+            *batch_size += text.len();
             self.texts.push(Text(text));
             known.push(dictionary.clone());
         }
-        Some((value, extra_size))
+        *batch_size += (stored.plain_size / PLAIN_SHARE).saturating_sub(stored.value.data.len());
+        Some(stored)
     }
 
     /// Returns what must travel with the batch, and the list that the peer has afterward.

@@ -70,10 +70,10 @@ impl<C: Clone + Default + Eq> Replication<C> {
         items: &dyn Items<Cursor = C>,
     ) -> ScanStep {
         let (keys, step) = self.covered_keys(&mut promotion.cursor, items);
-        for key in keys {
-            let _stripe = self.stripes.lock_key(&key);
-            if items.stamp(&key).is_some_and(|stamp| stamp.is_replica) {
-                items.promote(&key);
+        for key in keys.iter() {
+            let _stripe = self.stripes.lock_key(key);
+            if items.stamp(key).is_some_and(|stamp| stamp.is_replica) {
+                items.promote(key);
                 promotion.count += 1;
             }
         }

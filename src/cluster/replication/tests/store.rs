@@ -9,7 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::{
-    Cause, DelayedFlush, Dictionary, Form, ItemFilter, Items, Mark, ScanStep, Serials, Stamp, Value,
+    Cause, DelayedFlush, Dictionary, Form, ItemFilter, Items, Mark, ScanStep, Serials, Stamp,
+    Stored, Value,
 };
 use crate::Node;
 
@@ -153,9 +154,10 @@ impl Items for MapStore {
     }
 
     /// A compressed value ends with the text of its dictionary, or with [`NO_DICTIONARY`].
-    fn read_stored(&self, key: &[u8]) -> Option<(Value, usize)> {
+    fn read_stored(&self, key: &[u8]) -> Option<Stored> {
         let mut value = self.read(key)?;
         let plain_size = value.data.len();
+        let stamp = self.stamp(key)?;
         let Version { key, time } = self.get(key)?.version;
         let text = u8::try_from((time + key as u64) % TEXT_COUNT).unwrap();
         if text != 0 {
@@ -165,7 +167,11 @@ impl Items for MapStore {
         } else if time.is_multiple_of(2) {
             value.form = Form::LeftPlain;
         }
-        Some((value, plain_size))
+        Some(Stored {
+            value,
+            plain_size,
+            stamp,
+        })
     }
 
     fn decompress(&self, data: &[u8], dictionary: Option<&Dictionary>) -> Option<Vec<u8>> {

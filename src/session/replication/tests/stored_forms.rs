@@ -103,7 +103,11 @@ fn an_invalid_value_deletes_its_key_and_is_counted() {
     lose_peer(&target);
     let key = first_key();
     for (count, stored_key) in (1..).zip(store_compressed(&source)) {
-        let (mut value, _) = source.shared.read_stored(stored_key.as_bytes()).unwrap();
+        let mut value = source
+            .shared
+            .read_stored(stored_key.as_bytes())
+            .unwrap()
+            .value;
         assert_ne!(value.form, Form::Plain);
         value.data.pop();
         set(&target, &key, "old");

@@ -155,10 +155,7 @@ impl Shard {
         item::set_state(chunk, State::TOKEN_SENT, flags.has(ItemFlags::TOKEN_SENT));
         item::set_state(chunk, State::ON_FLASH, flags.has(ItemFlags::ON_FLASH));
         item::set_state(chunk, State::COMPRESSED, is_compressed);
-        if let Err(error) = self.insert(item.key.hash.0, handle, now) {
-            self.free_chunks(handle);
-            return Err(error);
-        }
+        self.insert_or_free(item.key.hash.0, handle, now)?;
         let saved_queue = Queue::ALL[usize::from(flags.queue())];
         // If the current settings put the item in a queue other than HOT, it stays there.
         self.link_in(handle, now, |entry_queue| {
