@@ -107,6 +107,24 @@ fn kill(mut server: Server) {
 }
 
 #[test]
+fn a_loaded_snapshot_gives_up_its_disk_space() {
+    let setup = Setup::new();
+    let server = setup.start(&[]);
+    server.connect().ask("ms key 1\r\nv\r\n", "HD\r\n");
+    server.shut_down();
+    let server = setup.start(&[]);
+    server.connect().ask("mg key\r\n", "HD\r\n");
+    let is_removed_snapshot = |entry: std::fs::DirEntry| {
+        std::fs::read_link(entry.path())
+            .is_ok_and(|it| it.starts_with(setup.folder.path()) && !it.exists())
+    };
+    assert!(wait_until(|| {
+        let files = std::fs::read_dir(format!("/proc/{}/fd", server.pid())).expect("a folder");
+        !files.flatten().any(is_removed_snapshot)
+    }));
+}
+
+#[test]
 fn items_are_restored_after_sigkill_with_other_settings() {
     let setup = Setup::new();
     let server = setup.start_periodic(&["-m", "100", "-I", "8m"]);
