@@ -1,14 +1,15 @@
-//! The wall time to move a full, compressed cache: to a new replica, and through a snapshot. Valkey gets as many items
+//! The wall time to move a full cache: to a new replica, and through a snapshot. Valkey gets as many items
 //! as larderd holds, and all the memory that they need. The servers run one after the other.
 
 use std::io::{self, Write};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use larder::client::loadgen::random::Random;
 use rustix::process::Signal;
 
 use crate::client::Client;
-use crate::dataset::{Dataset, mean_size, real_values};
+use crate::dataset::{Dataset, Values, mean_size, real_values};
 use crate::load::server::{Server, free_port};
 use crate::options::Options;
 use crate::pair::{await_sync, start_node};
@@ -17,8 +18,17 @@ use crate::valkey::Valkey;
 
 const ROUND_COUNT: usize = 3;
 
-/// larderd receives values that add up to this multiple of its memory.
+const TABLE_HEAD: &str = "\
+| Values | `-m` | Items | Resync, Valkey | Resync, larderd | Speed | Restart, Valkey | Restart, larderd | Speed |
+|---|---|---|---|---|---|---|---|---|";
+
+/// larderd receives items that add up to this multiple of its memory.
 const FILL_FACTOR: u64 = 5;
+
+/// The bytes of an item besides its value, about.
+const ITEM_OVERHEAD: u64 = 50;
+
+const COUNTER_COUNT: usize = 10_000;
 
 /// The directory for temporary files may be in memory.
 pub(crate) const SNAPSHOT_DIRECTORY: &str = "target";
@@ -34,34 +44,42 @@ pub(crate) fn compare(options: &Options) -> io::Result<()> {
     let Some(version) = Valkey::version(&options.valkey) else {
         return writeln!(out, "\nSkipped `whole cache`, which needs VALKEY=FILE.");
     };
-    let values = real_values("WordPress objects")?;
-    let memory_mib = if options.quick { 32 } else { 512 };
-    let workload = Workload {
-        options,
-        items: Dataset::new("object:", values),
-        set_count: FILL_FACTOR * (memory_mib << 20) / mean_size(values),
-        memory: format!("-m{memory_mib}"),
-    };
-    let (count, resync_s) = workload.resync()?;
-    let restart_s = workload.restart()?;
-    let [valkey_resync_s, valkey_restart_s] = workload.valkey(count)?;
     writeln!(
         out,
-        "\n{:.1} million WordPress objects in `-m {memory_mib} -t 2`, beside Valkey {version}; the median of \
-         {ROUND_COUNT} rounds:\n\n| | Valkey | larderd | Speed |\n|---|---|---|---|",
-        count as f64 / 1e6,
+        "\nFull caches with `-t 2`, beside Valkey {version}; the median of {ROUND_COUNT} rounds:\n\n{TABLE_HEAD}"
     )?;
-    for (name, valkey_s, own_s) in [
-        ("Full resync of a replica", valkey_resync_s, resync_s),
-        ("Restart with a snapshot", valkey_restart_s, restart_s),
+    // The kinds with the highest and the lowest speed. Tiny values get less memory, for about as many items.
+    for (name, values, memory_mib) in [
+        ("WordPress objects", real_values("WordPress objects")?, 512),
+        ("Counters", counters(), 128),
     ] {
-        let speed = valkey_s / own_s;
-        writeln!(
-            out,
-            "| {name} | {valkey_s:.1} s | {own_s:.1} s | **{speed:.1}** |"
-        )?;
+        let memory_mib = if options.quick { 32 } else { memory_mib };
+        let workload = Workload {
+            options,
+            items: Dataset::new("object:", values),
+            set_count: FILL_FACTOR * (memory_mib << 20) / (mean_size(values) + ITEM_OVERHEAD),
+            memory: format!("-m{memory_mib}"),
+        };
+        let (count, resync_s) = workload.resync()?;
+        let restart_s = workload.restart()?;
+        let [valkey_resync_s, valkey_restart_s] = workload.valkey(count)?;
+        let millions = count as f64 / 1e6;
+        write!(out, "| {name} | {memory_mib} | {millions:.1} million |")?;
+        for (valkey_s, own_s) in [(valkey_resync_s, resync_s), (valkey_restart_s, restart_s)] {
+            let speed = valkey_s / own_s;
+            write!(out, " {valkey_s:.1} s | {own_s:.1} s | **{speed:.1}** |")?;
+        }
+        writeln!(out)?;
     }
     Ok(())
+}
+
+/// Decimal numbers of up to ten digits, which are too small to be compressed.
+fn counters() -> Values {
+    let mut random = Random::new(1);
+    let counter = |digits| random.below(10_u64.pow(digits)).to_string().into_bytes();
+    let digit_counts = (1..=10).cycle().take(COUNTER_COUNT);
+    digit_counts.map(counter).collect::<Vec<_>>().leak()
 }
 
 /// The median of the seconds that `round` returns.
