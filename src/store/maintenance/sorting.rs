@@ -15,6 +15,9 @@
 //! A sort that has caught up waits while items keep arriving and memory is free. Nothing is evicted yet, and its steps
 //! would hold the locks that the arrivals need.
 //!
+//! A run that loses its end lets newer items get in front of its own. The end is therefore passed on when its item is
+//! copied to another page or removed, which is frequent if more items arrive than fit.
+//!
 //! Clients use the queues between the steps. At worst, that leaves a few items nearer to the head than they belong.
 
 use larder_base::time::Now;
@@ -153,7 +156,39 @@ impl Runs {
     }
 }
 
+impl Sort {
+    /// The runs of an item's queue, and the position of the one that this item ends.
+    fn run_ending_at(
+        &mut self,
+        id: ChunkClassId,
+        handle: ItemHandle,
+        header: &ItemHeader,
+    ) -> Option<(&mut Vec<RunEnd>, usize)> {
+        let position = EVICTION_ORDER.iter().position(|it| *it == header.queue())?;
+        let ends = &mut self.queues[id][position].ends;
+        let fingerprint = Fingerprint::of(header);
+        let is_it = |end: &RunEnd| end.handle == handle && end.fingerprint == fingerprint;
+        let at = ends.iter().position(is_it)?;
+        Some((ends, at))
+    }
+}
+
 impl QueueSorting {
+    /// Must be called when an item with this header has been copied to another chunk.
+    pub(crate) fn follow_copy(
+        &mut self,
+        id: ChunkClassId,
+        from: ItemHandle,
+        to: ItemHandle,
+        header: &ItemHeader,
+    ) {
+        if let Some(sort) = &mut self.sort
+            && let Some((ends, at)) = sort.run_ending_at(id, from, header)
+        {
+            ends[at].handle = to;
+        }
+    }
+
     /// Must be called when the items get new write sequence numbers, or each run would seem to have lost its end.
     pub(crate) fn renumber(&mut self, translate: impl Fn(u32) -> u32) {
         let classes = self.sort.iter_mut().flat_map(|it| it.queues.iter_mut());
@@ -198,6 +233,31 @@ impl Shard {
         let size = self.items.memory_size(handle, &self.items.header(handle));
         self.sorting.arrived_size += u64::from(size);
         true
+    }
+
+    /// Must be called before an item is removed from its queue.
+    #[inline(always)]
+    pub(crate) fn sort_without(&mut self, handle: ItemHandle) {
+        if self.sorting.sort.is_some() {
+            self.pass_on_run_end(handle);
+        }
+    }
+
+    #[cold]
+    fn pass_on_run_end(&mut self, handle: ItemHandle) {
+        let header = self.items.header(handle);
+        let id = self.items.chunk_class_of(handle);
+        if let Some(sort) = &mut self.sorting.sort
+            && let Some((ends, at)) = sort.run_ending_at(id, handle, &header)
+        {
+            let older = header.next;
+            if older.is_none() || ends[..at].last().is_some_and(|end| end.handle == older) {
+                ends.remove(at);
+            } else {
+                ends[at].handle = older;
+                ends[at].fingerprint = Fingerprint::of(&self.items.header(older));
+            }
+        }
     }
 
     /// Starts a sort, however few items there are, and gives each class its first step. Otherwise the first clients

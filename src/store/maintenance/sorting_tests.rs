@@ -223,6 +223,124 @@ fn a_burst_evicts_the_oldest_arrivals_although_their_sort_has_waited() {
     }
 }
 
+/// The share of the items in COLD that are nearer to the tail than an older one.
+fn misplaced_share(store: &Store, now: Now) -> f64 {
+    let (mut count, mut misplaced_count) = (0, 0);
+    for slot in &store.slots {
+        let items = &slot.inspect().items;
+        for id in items.chunk_class_ids() {
+            let mut handle = items.queues(id).head(Queue::Cold);
+            let mut oldest_s = 0;
+            while !handle.is_none() {
+                let header = items.header(handle);
+                let idle_s = items.idle_s(&header, now.uptime());
+                count += 1;
+                misplaced_count += u32::from(idle_s < oldest_s);
+                oldest_s = oldest_s.max(idle_s);
+                handle = header.next;
+            }
+        }
+    }
+    f64::from(misplaced_count) / f64::from(count)
+}
+
+#[test]
+fn queues_end_up_sorted_although_pages_move_and_items_are_deleted() {
+    for deletes in [false, true] {
+        let store = store(&StoreConfig {
+            compress: false,
+            ..testing::config(16)
+        });
+        let mut random = Random::new(1);
+        for number in 0..30_000_u32 {
+            // Sessions are newer than most pages, so their class takes memory from that of the pages.
+            let (size, idle_s) = match random.below(3) {
+                0 => (200, 2 + random.below(2)),
+                _ => (900 + random.below(100), 2 + random.below(6)),
+            };
+            let value = noise(usize::try_from(size).unwrap());
+            arrive_from_peer(
+                &store,
+                &number.to_string(),
+                &value,
+                idle_s.try_into().unwrap(),
+            );
+            if number % 200 == 0 {
+                store.maintenance(later(0));
+                for earlier in (number.saturating_sub(60)..number).filter(|_| deletes) {
+                    let key = earlier.to_string();
+                    store.delete(&store.key(key.as_bytes()), &Delete::default(), later(0));
+                }
+            }
+            if !deletes && number == 26_000 {
+                break;
+            }
+        }
+        run_maintenance(&store, later(1));
+        run_maintenance(&store, later(2));
+        store.check();
+        assert!(deletes || store.totals().general.reassign_rescues > 0);
+        let share = misplaced_share(&store, later(2));
+        assert!(share < 0.001, "{deletes}: {share}");
+    }
+}
+
+#[test]
+fn recent_sessions_outlast_older_pages_after_more_have_arrived_than_fit() {
+    let store = store(&StoreConfig {
+        workers: 2,
+        compress: false,
+        ..testing::config(24)
+    });
+    // The prefix, the number, the smallest and the largest size, and the idle time.
+    let groups = [
+        ("page0", 5200, 900, 1000, 7),
+        ("page1", 5200, 900, 1000, 6),
+        ("page2", 5200, 900, 1000, 5),
+        ("page3", 5200, 900, 1000, 4),
+        ("page4", 5200, 900, 1000, 3),
+        ("old", 5800, 200, 220, 6),
+        ("session", 5800, 200, 220, 4),
+        ("large0", 250, 3000, 9000, 7),
+        ("large4", 250, 3000, 9000, 3),
+    ];
+    let mut random = Random::new(1);
+    let mut arrivals = Vec::new();
+    for (prefix, count, size_min, size_max, idle_s) in groups {
+        for number in 0..count {
+            let size = usize::try_from(size_min + random.below(size_max - size_min)).unwrap();
+            arrivals.push((random.draw(), format!("{prefix}:{number}"), size, idle_s));
+        }
+    }
+    arrivals.sort_unstable();
+    let values = noise(9000);
+    for batch in arrivals.chunks(300) {
+        for (_, key, size, idle_s) in batch {
+            arrive_from_peer(&store, key, &values[..*size], *idle_s);
+        }
+        store.maintenance(later(0));
+    }
+    run_maintenance(&store, later(1));
+    assert!(misplaced_share(&store, later(1)) < 0.001);
+    for number in 0..8400 {
+        let size = if number < 7200 {
+            950
+        } else {
+            3000 + number * 7919 % 6000
+        };
+        set(
+            &store,
+            format!("new:{number}").as_bytes(),
+            &values[..size],
+            later(1),
+        );
+        if number % 300 == 0 {
+            store.maintenance(later(1));
+        }
+    }
+    assert_eq!(lost_sessions(&store, later(1)), 0);
+}
+
 #[test]
 fn a_load_leaves_most_of_the_sorting_to_maintenance() {
     let old = store(&testing::config(16));
