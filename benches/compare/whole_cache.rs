@@ -48,7 +48,7 @@ pub(crate) fn compare(options: &Options) -> io::Result<()> {
         out,
         "\nFull caches with `-t 2`, beside Valkey {version}; the median of {ROUND_COUNT} rounds:\n\n{TABLE_HEAD}"
     )?;
-    // The kinds with the highest and the lowest speed. Tiny values get less memory, for about as many items.
+    // Values that compress well, and tiny ones as the worst case. Those get less memory, for about as many items.
     for (name, values, memory_mib) in [
         ("WordPress objects", real_values("WordPress objects")?, 512),
         ("Counters", counters(), 128),
